@@ -130,6 +130,12 @@ impl Cutter {
         self.waiting().leave(&outcome);
     }
 
+    /// Ends, and leaves whoever waits to the next cutter: that one answers them, or refuses them when it is dropped.
+    pub fn hand_over(mut self) {
+        // Turns count from 1, so this is no longer the cutter whose end means anything.
+        self.turn = 0;
+    }
+
     /// Says that all cuts up to this log sequence number are safe elsewhere: what has only such frames may go.
     pub fn shipped(&self, end: u64) {
         let files = self.shared.files.lock();

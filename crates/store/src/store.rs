@@ -4,7 +4,7 @@ use crate::compact::Compactor;
 use crate::compact::base::Bases;
 use crate::compact::{checkpoint, flush};
 use crate::disk::{Disk, OsDisk};
-use crate::error::{CloseError, Damage, OpenError, TendError};
+use crate::error::{AppendError, CloseError, Damage, OpenError, TendError};
 use crate::journal::room::keep_reserve;
 use crate::journal::writer::Writer;
 use crate::options::{RecoveryProgress, StoreOptions, StoreStats};
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::thread::{Builder, JoinHandle};
 
 mod branch;
@@ -165,6 +165,11 @@ impl Store {
         TopicLog { shared: Arc::clone(&self.shared), topic, epoch }
     }
 
+    /// Whether anything was written of a topic, and is not forgotten.
+    pub fn has(&self, id: TopicId) -> bool {
+        self.shared.topics.read().get(&id).is_some_and(|topic| topic.state.lock().recorded)
+    }
+
     /// Ends a topic that was deleted: its handles answer with errors, and its messages go with the files
     /// that have them. An unknown topic is no error.
     pub fn forget_topic(&self, id: TopicId) {
@@ -208,6 +213,15 @@ impl Store {
     /// there is. Nothing stays for that.
     pub fn buffer_cutter(&self, from: u64) -> Cutter {
         Cutter::buffering(Arc::clone(&self.shared), from)
+    }
+
+    /// Answers once everything that was written so far can be restored from the shared store, as a write of a topic with
+    /// persistence `tier` is answered.
+    pub fn when_shipped(&self, done: impl FnOnce(Result<(), AppendError>) + Send + 'static) {
+        match self.shared.settled.load(Acquire).checked_sub(1) {
+            Some(last) => self.shared.waits.store.push(last, Box::new(done)),
+            None => done(Ok(())),
+        }
     }
 
     /// Takes what this log has beside its journal, for another machine.

@@ -15,6 +15,7 @@ use object_store::{Error, MultipartUpload, ObjectMeta, ObjectStoreExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Files that are under way at a time, and the bytes of a part of one.
 const FILES: usize = 2;
@@ -36,6 +37,7 @@ pub(crate) struct Stored {
 
 /// Stores the files of `base` that are not `there`, then the state of log `run` before its object `next`. It goes on
 /// until that is done, whatever the store says. A broker that has just begun does not know what is there.
+/// `journal_end` tells how far the objects of that log have the journal.
 pub(crate) async fn store(
     store: &Store,
     (run, next): (u64, u64),
@@ -43,6 +45,7 @@ pub(crate) async fn store(
     beside: Vec<u8>,
     base: Base,
     there: Option<BTreeSet<Path>>,
+    mut journal_end: watch::Receiver<u64>,
 ) -> Stored {
     let there = match there {
         Some(there) => there,
@@ -62,10 +65,13 @@ pub(crate) async fn store(
     let named: BTreeSet<Path> = base.files.iter().map(data).collect();
     let state =
         State { from, files, checkpoint: base.checkpoint.clone().into(), beside: beside.into() };
-    let lsn = base.lsn;
+    let (lsn, end) = (base.lsn, base.end);
     let here =
         base.files.iter().map(|it| (it.path.clone(), data(it).to_string(), it.len)).collect();
     drop(base);
+    // A restore takes the newest state, and nothing of an earlier log. One that came before the journal that it goes on with
+    // would hide what an earlier log has acknowledged.
+    let _ = journal_end.wait_for(|stored| lsn.max(*stored) >= end).await;
     let (id, at) = (random(), self::state(run, next));
     let state = seal_up(Kind::State, id, &state.encode());
     bytes += state.len() as u64;

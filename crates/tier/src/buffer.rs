@@ -243,13 +243,15 @@ impl Buffering {
             let from = self.shipped.borrow().end;
             let Some(cutter) = cutter(from) else { return BufferError::Closed };
             let (cutter, error) = self.fill(cutter).await;
+            if matches!(error, BufferError::Fenced) {
+                // Nothing may be acknowledged as it is, whatever the profile says: its topic may be another broker's.
+                cutter.hand_over();
+                return error;
+            }
             let why = error.to_string();
             tracing::warn!(why, "the write buffer is of no use now");
             self.told.send_replace(Some(why));
             cutter.leave(!self.buffer.refuses);
-            if matches!(error, BufferError::Fenced) {
-                return error;
-            }
             tokio::time::sleep(PAUSE).await;
         }
     }

@@ -132,6 +132,8 @@ pub struct Shipping {
     states_every: u64,
     /// The disk that files may leave, and the bytes of them that stay.
     away: Option<(Arc<AwayDisk>, u64)>,
+    /// How far the objects have the journal, also while no restore could begin.
+    journal_end: watch::Sender<u64>,
     shipped: Shipped,
     told: watch::Sender<Shipped>,
     /// Rings when somebody waits for what was written.
@@ -160,6 +162,7 @@ impl Shipping {
             since: (0, None),
             states_every: STATE_BYTES,
             away: None,
+            journal_end: watch::Sender::new(0),
             shipped: Shipped::default(),
             told,
             wanted: Arc::new(Notify::new()),
@@ -193,7 +196,7 @@ impl Shipping {
     /// Ships what `cutter` has, and what comes, until it is dropped or may not go on.
     ///
     /// # Errors
-    /// See [`ShipError`].
+    /// See [`ShipError`]. After [`Fenced`](ShipError::Fenced), whoever waits for the store is left to the next cutter.
     pub async fn run(mut self, mut cutter: Cutter, bases: Bases) -> Result<(), ShipError> {
         let mut interval = tokio::time::interval(INTERVAL);
         let (bases, wanted) = (Arc::new(bases), Arc::clone(&self.wanted));
@@ -231,10 +234,16 @@ impl Shipping {
                 }
             };
             tokio::select! {
-                Some(said) = self.asked.next() => self.hear(said, &cutter)?,
+                Some(said) = self.asked.next() => match self.hear(said, &cutter) {
+                    Err(fenced @ ShipError::Fenced(_)) => {
+                        cutter.hand_over();
+                        return Err(fenced);
+                    }
+                    heard => heard?,
+                },
                 done = working => {
                     work = self.go_on(done?);
-                    is_due |= self.is_confirming;
+                    is_due |= self.is_confirming || work.is_some();
                 }
                 () = wanted.notified() => is_wanted = true,
                 () = tokio::time::sleep_until(last + HASTE), if is_wanted && last.elapsed() < HASTE => {}
@@ -352,6 +361,7 @@ impl Shipping {
             self.shipped.safe_at = until.or(self.shipped.safe_at);
         }
         cutter.shipped(self.shipped.end);
+        self.journal_end.send_replace(self.shipped.end);
         if self.confirmed_by.is_some_and(|number| number <= stored) {
             cutter.safe(self.shipped.end);
         }
@@ -379,10 +389,13 @@ impl Shipping {
                 self.since = (0, Some(Instant::now()));
                 let there = self.there.take();
                 let (store, run) = (self.store.clone(), self.run);
+                let journal_end = self.journal_end.subscribe();
                 let cleans = self.cleaned.elapsed() >= CLEAN_PAUSE;
                 self.cleaned = if cleans { Instant::now() } else { self.cleaned };
                 Some(Box::pin(async move {
-                    let stored = base::store(&store, (run, next), from, beside, base, there).await;
+                    let stored =
+                        base::store(&store, (run, next), from, beside, base, there, journal_end)
+                            .await;
                     if cleans {
                         base::tidy(&store).await;
                     }

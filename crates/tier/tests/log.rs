@@ -2,9 +2,10 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use danube_core::intent::Persistence;
 use danube_core::{Epoch, Incarnation, Offset, TopicId, WalSyncMode};
 use danube_store::disk::OsDisk;
-use danube_store::{ReadLimit, Store, StoreOptions, TopicLog};
+use danube_store::{AppendError, ReadLimit, Store, StoreOptions, TopicLog};
 use danube_tier::{
     AwayDisk, Owner, OwnerError, Place, RestoreError, ShipError, Shipped, Shipping, begin, restore,
 };
@@ -210,12 +211,19 @@ async fn where_nothing_was_shipped_nothing_is_restored() {
     assert!(matches!(none, Err(RestoreError::Nothing(place)) if place == at));
 }
 
-/// A store that creates nothing while it is closed, and counts who waits.
+/// A store that adds nothing to a log while it is closed, and counts who waits.
 #[derive(Debug)]
 struct Gated {
     store: InMemory,
     is_open: watch::Sender<bool>,
     waiting: watch::Sender<usize>,
+}
+
+impl Gated {
+    fn open() -> Arc<Gated> {
+        let (is_open, waiting) = (watch::Sender::new(true), watch::Sender::new(0));
+        Arc::new(Gated { store: InMemory::new(), is_open, waiting })
+    }
 }
 
 impl std::fmt::Display for Gated {
@@ -227,7 +235,7 @@ impl std::fmt::Display for Gated {
 #[async_trait]
 impl ObjectStore for Gated {
     async fn put_opts(&self, at: &Name, bytes: PutPayload, how: PutOptions) -> Answer<PutResult> {
-        if !*self.is_open.borrow() {
+        if !*self.is_open.borrow() && at.as_ref().starts_with("log/") {
             self.waiting.send_modify(|waiting| *waiting += 1);
             self.is_open.subscribe().wait_for(|open| *open).await.expect("it is there");
         }
@@ -269,11 +277,7 @@ impl ObjectStore for Gated {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_journal_that_could_not_wait_for_the_store_is_restored_as_well() {
     let (here, there) = (dir(), dir());
-    let gated = Arc::new(Gated {
-        store: InMemory::new(),
-        is_open: watch::Sender::new(true),
-        waiting: watch::Sender::new(0),
-    });
+    let gated = Gated::open();
     let store: danube_tier::Store = Arc::clone(&gated) as _;
     let log = open_holding(here.path(), 1, 2);
     let topic = log.topic(TopicId(1), Epoch(1));
@@ -354,4 +358,56 @@ async fn history_that_left_the_disk_is_read_compacted_and_restored_as_if_it_had_
     for (topic, written) in all {
         assert!(texts(&new.topic(TopicId(topic), Epoch(2))).await == written, "topic {topic}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_that_is_lost_while_it_ships_its_journal_anew_takes_nothing_along() {
+    let (here, there, gated) = (dir(), dir(), Gated::open());
+    let store: danube_tier::Store = Arc::clone(&gated) as _;
+    let log = open(here.path(), 1);
+    let topic = log.topic(TopicId(1), Epoch(1));
+    let run = begin(&store, "gated", here.path(), 1).await.expect("there is no other");
+    let (shipping, mut told) = ship(&log, &store, run, u64::MAX);
+    publish(&topic, "safe".into()).await;
+    arrived(&mut told, 1).await;
+    shipping.abort();
+    let _ = shipping.await;
+    // In the next log a state would be stored at once, and the journal does not get there.
+    let run = begin(&store, "gated", here.path(), 1).await.expect("it is its own");
+    gated.is_open.send_replace(false);
+    let (shipping, _told) = ship(&log, &store, run, u64::MAX);
+    for waiting in 2..=4 {
+        gated.waiting.subscribe().wait_for(|now| *now >= waiting).await.expect("it is there");
+        publish(&topic, "never shipped".into()).await;
+    }
+    shipping.abort();
+    let _ = shipping.await;
+    gated.is_open.send_replace(true);
+    restore(&store, "gated", there.path(), Owner::Ended, |_| None, |_| {}).await.expect("restores");
+    let new = open_restored(there.path(), 2, &store);
+    assert_eq!(texts(&new.topic(TopicId(1), Epoch(2))).await, ["safe"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_fence_the_next_log_acknowledges_what_waited_but_not_of_topics_that_failed_over() {
+    let (here, there, shared) = (dir(), dir(), dir());
+    let (at, shared) = place(shared.path());
+    let log = open(here.path(), 1);
+    let run = begin(&shared, &at, here.path(), 1).await.expect("there is no other");
+    let (shipping, mut told) = ship(&log, &shared, run, u64::MAX);
+    told.wait_for(|shipped| shipped.safe_at.is_some()).await.expect("it ships");
+    restore(&shared, &at, there.path(), Owner::Ended, |_| None, |_| {}).await.expect("restores");
+    let [stays, goes] = [1, 2].map(|id| {
+        let (topic, (tell, answer)) = (log.topic(TopicId(id), Epoch(1)), oneshot::channel());
+        topic.set_persistence(Persistence::Tier);
+        topic.append(vec!["late".into()], WalSyncMode::FsyncBatch, |done| drop(tell.send(done)));
+        answer
+    });
+    assert!(matches!(shipping.await, Ok(Err(ShipError::Fenced(_)))));
+    log.settle();
+    log.topic(TopicId(2), Epoch(2));
+    let run = begin(&shared, &at, here.path(), 1).await.expect("it is its own");
+    let _shipping = ship(&log, &shared, run, u64::MAX);
+    assert!(matches!(stays.await, Ok(Ok(_))));
+    assert!(matches!(goes.await, Ok(Err(AppendError::Fenced { .. }))));
 }

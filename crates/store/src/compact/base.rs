@@ -27,6 +27,8 @@ pub struct Base {
     pub checkpoint: Vec<u8>,
     /// Log sequence number of the first frame that is not in these files.
     pub lsn: u64,
+    /// The checkpoint may speak of frames below this log sequence number: it is of use only together with them.
+    pub end: u64,
     /// The sealed files.
     pub files: Vec<BaseFile>,
 }
@@ -71,8 +73,10 @@ impl Bases {
                 .map_err(|error| TendError::io("read", &shared.path(*number), &error))
         });
         let files = files.collect::<Result<Vec<BaseFile>, _>>()?;
+        let end = super::flush(&shared)?;
         shared.lent.lock().extend(files.iter().map(|file| file.number));
-        Ok(Base { shared, checkpoint: encode(&checkpoint), lsn: checkpoint.journal_lsn, files })
+        let lsn = checkpoint.journal_lsn;
+        Ok(Base { shared, checkpoint: encode(&checkpoint), lsn, end, files })
     }
 }
 

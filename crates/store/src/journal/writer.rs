@@ -20,8 +20,8 @@ use crate::journal::{Content, UnsyncedFrame};
 use crate::shared::waiting::Waiting;
 use crate::shared::{Command, Done, Shared, Work, answer};
 use crate::topic::cache::TailCache;
-use crate::topic::{CachedBatch, PROMISED_MAX};
-use danube_core::{Offset, WalSyncMode};
+use crate::topic::{CachedBatch, PROMISED_MAX, Topic};
+use danube_core::{Epoch, Offset, WalSyncMode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
@@ -221,7 +221,9 @@ impl Writer {
             return work.refuse(AppendError::Forgotten(topic.id));
         }
         state.recorded = true;
-        let waits = self.shared.waits.of(state.persistence).map(|waiting| (waiting, header.lsn));
+        let (lsn, epoch) = (header.lsn, Epoch(header.epoch));
+        let waiting = self.shared.waits.of(state.persistence);
+        let waits = waiting.map(|waiting| Wait { waiting, lsn, topic: &topic, epoch });
         match work {
             Work::Append { batch: laid, place, also, done } => {
                 if header.offset_gap {
@@ -277,16 +279,28 @@ impl Writer {
     }
 }
 
-/// Answers `done`, now or once what it `waits` for is safe elsewhere.
+/// A write that is answered once its frame is safe elsewhere.
+struct Wait<'a> {
+    waiting: &'a Waiting,
+    lsn: u64,
+    topic: &'a Arc<Topic>,
+    epoch: Epoch,
+}
+
+/// Answers `done`, now or once what it `waits` for is safe elsewhere. A topic that has failed over in the meantime went on
+/// without this write, so it is refused then.
 fn tell<T: Send + 'static>(
     done: Option<Done<T, AppendError>>,
-    waits: Option<(&Waiting, u64)>,
+    waits: Option<Wait<'_>>,
     outcome: T,
 ) {
-    match (waits, done) {
-        (Some((waiting, lsn)), Some(done)) => {
-            waiting.push(lsn, Box::new(|safe| answer(Some(done), safe.map(|()| outcome))));
-        }
-        (_, done) => answer(done, Ok(outcome)),
-    }
+    let Some(Wait { waiting, lsn, topic, epoch }) = waits.filter(|_| done.is_some()) else {
+        return answer(done, Ok(outcome));
+    };
+    let topic = Arc::clone(topic);
+    let unless_fenced = move |()| match Epoch(topic.state.lock().epoch) {
+        current if current > epoch => Err(AppendError::Fenced { topic: topic.id, epoch, current }),
+        _ => Ok(outcome),
+    };
+    waiting.push(lsn, Box::new(|safe| answer(done, safe.and_then(unless_fenced))));
 }

@@ -158,6 +158,24 @@ impl TopicLog {
         state.gaps.iter().map(|(first, end)| Offset(*first)..Offset(*end)).collect()
     }
 
+    /// How many messages can be read now: the offsets within the bounds, but for the gaps.
+    pub fn count(&self) -> u64 {
+        let state = self.topic.state.lock();
+        let (start, next) = (state.start(), state.committed_end);
+        let within = |(first, end): &(u64, u64)| next.min(*end).saturating_sub(start.max(*first));
+        (next - start).saturating_sub(state.gaps.iter().map(within).sum())
+    }
+
+    /// Where the last `count` messages begin.
+    pub fn last(&self, count: u64) -> Offset {
+        let state = self.topic.state.lock();
+        let past = |from: u64, (first, end): &(u64, u64)| match from < *end {
+            true => from.saturating_sub(end - first),
+            false => from,
+        };
+        Offset(state.gaps.iter().rev().fold(state.committed_end.saturating_sub(count), past))
+    }
+
     /// Progress of every subscription that has recorded any. One that never recorded a
     /// [`Step::Moved`](danube_core::delivery::progress::Step::Moved) counts from offset 0
     /// here; see [`subscription`](Self::subscription).

@@ -3,7 +3,7 @@
 //!
 //! Law: nothing of a producer overtakes what was refused before it.
 
-use super::tell;
+use super::{Wait, tell};
 use crate::error::AppendError;
 use crate::format::frame::Tip;
 use crate::shared::Appended;
@@ -33,7 +33,8 @@ pub(super) fn in_sequence(mut write: Write, waits: &Waits, tip: Tip) -> Option<W
     let admission = state.sequences.admit(&origin, count);
     // What was stored before may still be on its way.
     let waiting = waits.of(state.persistence);
-    let waits = waiting.map(|waiting| (waiting, tip.lsn.saturating_sub(1)));
+    let (lsn, topic, epoch) = (tip.lsn.saturating_sub(1), &write.topic, write.epoch);
+    let waits = waiting.map(|waiting| Wait { waiting, lsn, topic, epoch });
     drop(state);
     match admission {
         Admission::Append => Some(write),
