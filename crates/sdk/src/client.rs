@@ -227,7 +227,7 @@ impl ClientBuilder {
         self
     }
 
-    /// How often an idle connection is probed (default 20 s).
+    /// How often an idle connection is probed (default 2 s); one that does not answer within 10 s is left.
     pub fn keep_alive(mut self, interval: Duration) -> ClientBuilder {
         self.options.connector.keep_alive = interval;
         self

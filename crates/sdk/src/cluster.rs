@@ -10,27 +10,35 @@ use crate::error::Error;
 use crate::link::Link;
 use crate::schema;
 use danube_wire::connect::Channel;
+use danube_wire::peer::BROKERS;
 use danube_wire::proto::danube as proto;
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use proto::discovery_client::DiscoveryClient;
 use proto::topic_lookup_response::LookupType;
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::sync::Arc;
-use std::time::Instant;
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::{Code, Request};
+use std::time::{Duration, Instant};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::{Code, Request, Response, Status};
 
 /// Says that this client goes to the broker that serves a topic.
 const NATIVE_HEADER: &str = "x-danube-native";
 /// Names the broker a call is meant for, where something stands between.
 const BROKER_HEADER: &str = "x-danube-broker-url";
 
+/// How long a broker may be silent before the next one is asked as well.
+const HEDGE: Duration = Duration::from_millis(500);
+
 /// The brokers, shared by a client and everything that it opened.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     url: String,
     pub(crate) options: Options,
+    /// The other brokers of its cluster, as the last lookup named them.
+    others: Mutex<Vec<String>>,
     channels: Mutex<HashMap<String, Channel>>,
     links: Mutex<HashMap<Route, Arc<Link>>>,
     pub(crate) schemas: schema::Known,
@@ -51,10 +59,22 @@ pub(crate) fn is_pattern(topic: &str) -> bool {
     topic.contains('*')
 }
 
+fn lookup(topic: &str) -> Request<proto::TopicLookupRequest> {
+    let mut request =
+        Request::new(proto::TopicLookupRequest { request_id: 0, topic: topic.into() });
+    request.metadata_mut().insert(NATIVE_HEADER, MetadataValue::from_static("1"));
+    request
+}
+
+/// Whether another broker may know better: this one is gone, starts or stops.
+fn is_no_answer(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) || status.source().is_some()
+}
+
 impl Cluster {
     pub(crate) fn new(url: String, options: Options) -> Cluster {
-        let (channels, links) = (Mutex::default(), Mutex::default());
-        Cluster { url, options, channels, links, schemas: schema::Known::default() }
+        let (others, channels, links) = Default::default();
+        Cluster { url, options, others, channels, links, schemas: schema::Known::default() }
     }
 
     /// The service address.
@@ -75,12 +95,12 @@ impl Cluster {
     /// The partitions of `topic`, by index; the topic itself when it is plain, nothing when no
     /// broker knows it.
     pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
-        let channel = self.channel(&self.url).await?;
-        let request = proto::TopicLookupRequest { request_id: 0, topic: topic.into() };
-        let mut discovery = DiscoveryClient::new(channel);
-        let answer = self.options.call(discovery.topic_partitions(request)).await;
+        let ask = |mut discovery: DiscoveryClient| async move {
+            discovery.topic_partitions(lookup(topic)).await
+        };
+        let (url, answer) = self.ask_any(ask).await?;
         answer.map(|answer| answer.partitions).map_err(|status| {
-            Error::from_status(&self.url, &format!("lookup of topic `{topic}`"), &status)
+            Error::from_status(&url, &format!("lookup of topic `{topic}`"), &status)
         })
     }
 
@@ -103,46 +123,62 @@ impl Cluster {
 
     /// The broker that serves `topic`, or else the first one that answers; any broker finds the topics of a pattern.
     pub(crate) async fn route(&self, topic: &str) -> Result<Route, Error> {
-        let mut away = None;
-        for url in self.known_brokers() {
-            let channel = match self.channel(&url).await {
-                Ok(channel) => channel,
-                Err(why) => {
-                    away.get_or_insert(why);
-                    continue;
+        let ask = |mut discovery: DiscoveryClient| async move {
+            discovery.topic_lookup(lookup(topic)).await
+        };
+        Ok(match self.ask_any(ask).await? {
+            (_, Ok(found))
+                if !found.connect_url.is_empty() && found.response_type() != LookupType::Failed =>
+            {
+                Route {
+                    connect_url: found.connect_url,
+                    broker_url: found.broker_url,
+                    proxied: found.proxy,
                 }
-            };
-            let mut request =
-                Request::new(proto::TopicLookupRequest { request_id: 0, topic: topic.into() });
-            request.metadata_mut().insert(NATIVE_HEADER, MetadataValue::from_static("1"));
-            let mut discovery = DiscoveryClient::new(channel);
-            match self.options.call(discovery.topic_lookup(request)).await {
-                Ok(found)
-                    if !found.connect_url.is_empty()
-                        && found.response_type() != LookupType::Failed =>
-                {
-                    return Ok(Route {
-                        connect_url: found.connect_url,
-                        broker_url: found.broker_url,
-                        proxied: found.proxy,
-                    });
-                }
-                Err(status) if status.code() == Code::Unavailable && status.source().is_some() => {}
-                _ => return Ok(Route::direct(&url)),
             }
-        }
-        match away {
-            Some(why) => Err(why),
-            None => Ok(Route::direct(&self.url)),
+            (url, _) => Route::direct(&url),
+        })
+    }
+
+    /// What the first broker says that answers, with its address. The service address is asked first; each of the others once
+    /// the one before has failed or been silent for a moment. Where all fail, what came of the service address.
+    async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        ask: impl Fn(DiscoveryClient) -> F,
+    ) -> Result<(String, Result<T, Status>), Error> {
+        let ask = &ask;
+        let one = |url: String| async move {
+            let answer = match self.channel(&url).await {
+                Ok(channel) => {
+                    let asked = ask(DiscoveryClient::new(channel));
+                    Ok(self.options.call(asked.inspect_ok(|it| self.learn(it.metadata()))).await)
+                }
+                Err(why) => Err(why),
+            };
+            (url, answer)
+        };
+        let mut others = self.others.lock().clone().into_iter();
+        let mut asked = FuturesUnordered::from_iter([one(self.url.clone())]);
+        let mut first = None;
+        loop {
+            match tokio::time::timeout(HEDGE, asked.next()).await {
+                Ok(Some((url, Ok(answer)))) if !answer.as_ref().is_err_and(is_no_answer) => {
+                    return Ok((url, answer));
+                }
+                Ok(Some((url, failed))) if url == self.url => first = Some(failed),
+                Ok(None) => return Ok((self.url.clone(), first.expect("it was asked")?)),
+                Ok(Some(_)) | Err(_) => {}
+            }
+            asked.extend(others.next().map(one));
         }
     }
 
-    /// The service address, then the brokers of the cluster that this client has found so far: any of them knows where
-    /// topics are.
-    fn known_brokers(&self) -> Vec<String> {
-        let channels = self.channels.lock();
-        let others = channels.keys().filter(|url| **url != self.url).cloned();
-        std::iter::once(self.url.clone()).chain(others).collect()
+    /// Remembers the brokers that an answer names.
+    fn learn(&self, answer: &MetadataMap) {
+        if let Some(urls) = answer.get(BROKERS).and_then(|urls| urls.to_str().ok()) {
+            let others = urls.split(',').filter(|url| *url != self.url);
+            *self.others.lock() = others.map(str::to_owned).collect();
+        }
     }
 
     /// The session with the broker of `route`, begun when there is none.

@@ -23,10 +23,13 @@ pub(crate) struct Options {
     pub(crate) pause_max: Duration,
 }
 
+/// A machine that is silent is left after this and the time for an answer: well before a publish gives up.
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
+
 impl Default for Options {
     fn default() -> Options {
         Options {
-            connector: Connector { client: CLIENT, ..Connector::default() },
+            connector: Connector { client: CLIENT, keep_alive: KEEP_ALIVE, ..Connector::default() },
             call_timeout: Duration::from_secs(30),
             pause_first: Duration::from_millis(50),
             pause_max: Duration::from_secs(2),

@@ -10,8 +10,13 @@ use tonic::metadata::MetadataMap;
 pub const ASK: &str = "/danube.peer.v1.Peer/Ask";
 /// Has a part of a topic's log taken over. At the port for clients, as it may be much.
 pub const TAKE: &str = "/danube.peer.v1.Peer/Take";
+/// Has messages published that a broker has made of others. At the port for clients.
+pub const PUBLISH: &str = "/danube.peer.v1.Peer/Publish";
 /// Longest letter, in bytes: a part of a catalog, or the changes of a moment.
 pub const LETTER_LEN_MAX: usize = 64 << 20;
+
+/// Names, beside the answer to a lookup, where the brokers of the cluster are, with commas between them.
+pub const BROKERS: &str = "x-danube-brokers";
 
 /// Says that a call was handed on by another broker.
 const HANDED_ON: &str = "x-danube-handed-on";
@@ -43,6 +48,24 @@ pub struct LogPart {
     /// Frames, as the log has them.
     #[prost(bytes = "bytes", tag = "4")]
     pub frames: Bytes,
+}
+
+/// Messages that a broker has made of others: dead letters, replays of them, and what it recovers after a failover. They are
+/// answered with an empty letter once they are as safe as their topic promises.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Copies {
+    /// The number of the topic that takes them.
+    #[prost(uint32, tag = "1")]
+    pub topic: u32,
+    /// As they are stored.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub records: Vec<Bytes>,
+    /// The producer as which they count against the topic's limits; without one no limit holds them up.
+    #[prost(string, optional, tag = "3")]
+    pub producer: Option<String>,
+    /// Whether a person has changed their payloads, which are then checked as those of any publish.
+    #[prost(bool, tag = "4")]
+    pub is_edited: bool,
 }
 
 fn mark(metadata: &mut MetadataMap, name: &'static str) {

@@ -10,7 +10,7 @@
 
 use super::inbox::{Chunk, Inbox, Room};
 use super::member::Member;
-use crate::cluster::{Cluster, Route};
+use crate::cluster::{Cluster, Route, is_pattern};
 use crate::error::{Error, Trouble};
 use danube_core::FaultKind;
 use danube_wire::proto::stream::{Credit, Left, OpenConsumer};
@@ -228,10 +228,17 @@ impl Crew {
         let mut state = self.state.lock();
         state.members.retain(|(_, known)| !std::ptr::eq(&**known, member));
         if let Some(trouble) = trouble {
+            let had_pattern = state
+                .topics
+                .iter()
+                .any(|(topic, known)| is_pattern(topic) && known.is_with(member));
             let with_it = state.topics.iter_mut().filter(|(_, known)| known.is_with(member));
             with_it.for_each(|(topic, known)| self.failed(topic, known, trouble));
-            // The pattern finds them again.
-            state.topics.retain(|_, known| !known.is_found);
+            // A pattern that begins anew finds them again; one that goes on at another broker has named them for good.
+            let is_joined =
+                |known: &Topic| matches!(known.standing, Standing::Asked(..) | Standing::Joined(_));
+            state.topics.retain(|_, known| !(had_pattern && known.is_found) || is_joined(known));
+            state.forget_found();
         }
         drop(state);
         self.changed.notify_one();
