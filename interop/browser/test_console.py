@@ -47,6 +47,7 @@ PAGES = {
     "namespace": "/namespaces/default",
     "access": "/access",
     "broker": "/broker",
+    "cluster": "/cluster",
     "apply": "/apply",
     "operations": "/operations",
     "operation": f"/operations/topics/seek?topic={ORDERS}&subscription={BILLING}",

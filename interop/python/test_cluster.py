@@ -133,6 +133,31 @@ class Owners(ClusterTestCase):
             after.add((await inbox.take()).payload.decode())
         self.assertEqual((before, after), (numbered("a", 5), set(numbered("b", 5))))
 
+    async def test_owners_are_killed_one_after_the_other_and_no_call_fails(self):
+        shared = os.path.join(self.broker.home, "shared")
+        os.mkdir(shared)
+        await self.cluster.ctl("cluster", "storage", "shared-fs", "--root", shared)
+        await self.cluster.ctl("topics", "create", self.topic, "--intent", "task_queue", "--persistence", "tier")
+        # With the client's own patience, and no more.
+        producer = self.client.new_producer().with_topic(self.topic).with_name("p").build()
+        await within("the producer", producer.create())
+        self.addAsyncCleanup(producer.close)
+        inbox = await self.open(kind=SubType.SHARED)
+        sent, received = set(), set()
+
+        async def send_and_receive(prefix):
+            sent.update(numbered(prefix, 5))
+            await self.send_all(producer, numbered(prefix, 5))
+            while received != sent:
+                received.add((await inbox.take()).payload.decode())
+
+        await send_and_receive("first")
+        for kill in range(int(os.environ.get("KILLS", 4))):
+            owner = await self.cluster.owner(self.topic)
+            await asyncio.gather(send_and_receive(f"during {kill}"), owner.kill())
+            await send_and_receive(f"after {kill}")
+            await owner.restart()
+
     async def test_a_topic_that_keeps_messages_moves_while_it_is_used(self):
         producer = await self.producer(reliable=True)
         inbox = await self.open(kind=SubType.EXCLUSIVE)

@@ -200,7 +200,7 @@ impl Broker {
         let context = Context::start(options, meta, store, Some(disk), incarnation);
         let addresses = listeners.addresses;
         context.set_addresses(addresses, url);
-        cluster::watch(&context);
+        cluster::start(&context.topics);
         let mut broker =
             Broker { context, servers: JoinSet::new(), stop: CancellationToken::new() };
         let (channel, called) = inside::pair();
@@ -227,7 +227,7 @@ impl Broker {
             .add_service(registry.clone());
         let clients = match &self.context.brokers {
             Some(_) => {
-                let peers = cluster::transfer::serve(&self.context.topics);
+                let peers = cluster::peers::serve(&self.context.topics);
                 Routes::from(clients.into_axum_router().merge(peers))
             }
             None => clients,
@@ -314,6 +314,12 @@ impl Broker {
     /// Where this broker listens.
     pub fn addresses(&self) -> Addresses {
         self.context.addresses()
+    }
+
+    /// Gives its topics to the other brokers of its cluster, as far as that goes within 30 seconds, and takes no new ones until
+    /// its next start. One that is alone returns at once.
+    pub async fn hand_over(&self) {
+        cluster::drain::before_stop(&self.context).await;
     }
 
     /// Stops within five seconds; what was acknowledged is kept.

@@ -4,6 +4,7 @@
 
 use crate::audit;
 use crate::clock::Clock;
+use crate::cluster;
 use crate::metrics::{Figures, HISTORY_PAUSE, Process, Selector, Told};
 use crate::node::Node;
 use crate::options::BrokerOptions;
@@ -102,10 +103,13 @@ impl Context {
             store.into_iter().for_each(|store| disk.serve_from(store));
             self.storage.has(disk);
         }
-        let (context, buffered) = (Arc::downgrade(self), Arc::downgrade(self));
+        let [context, buffered, fenced] = [self; 3].map(Arc::downgrade);
         let shipper = Shipper {
             buffer_cutter: Box::new(move |from| {
                 Some(buffered.upgrade()?.store.buffer_cutter(from))
+            }),
+            fence: Box::new(move || {
+                fenced.upgrade().into_iter().for_each(|it| cluster::fence(&it))
             }),
             shared: Arc::clone(&self.storage),
             meta: self.meta.clone(),

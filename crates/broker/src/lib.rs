@@ -44,7 +44,7 @@ mod topics;
 mod traces;
 
 pub use broker::{Broker, StartError, StopError};
-pub use danube_meta::{CONSENSUS_LOG_TARGET, FILE_NAME as CATALOG_FILE_NAME};
+pub use danube_meta::{CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, FILE_NAME as CATALOG_FILE_NAME};
 pub use inside::Inside;
 pub use logs::{LogLine, Logs};
 pub use metrics::{metrics_contract, metrics_page};

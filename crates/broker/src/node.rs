@@ -24,7 +24,7 @@ use danube_store::Store;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Bytes of publishes that may wait for their answer at a time, over all topics.
@@ -144,6 +144,31 @@ impl Node {
         if tokio::time::timeout(CALL_TIMEOUT, followed).await.is_err() {
             tracing::warn!(revision, "this broker does not yet work by a change of the catalog");
         }
+    }
+
+    /// Waits until something holds of the catalog.
+    pub(crate) async fn until(&self, holds: impl Fn(&Catalog) -> bool) {
+        let mut revisions = self.meta.watch();
+        while !holds(&self.meta.view()) {
+            if revisions.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Waits until the shared store has all that was written so far.
+    ///
+    /// # Errors
+    /// `Retry`: it does not have it in time.
+    pub(crate) async fn shipped(&self) -> Result<(), Fault> {
+        let (tell, told) = oneshot::channel();
+        self.store.when_shipped(move |outcome| drop(tell.send(outcome)));
+        let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, told).await else {
+            let why =
+                "the shared store does not take the log; see danube ctl cluster storage status";
+            return Err(Fault::retry(why));
+        };
+        Ok(outcome?)
     }
 
     /// Sets the addresses; once, when the listeners are bound and before anybody connects.

@@ -16,7 +16,7 @@ use crate::node::CALL_TIMEOUT;
 use crate::topics::Topics;
 use danube_catalog::{Catalog, Topic};
 use danube_core::ownership::Drain;
-use danube_core::{Delivery, TopicId, TopicName};
+use danube_core::{Delivery, NodeId, TopicId, TopicName};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
@@ -46,6 +46,9 @@ pub(crate) fn start(topics: &Arc<Topics>) {
     ours()
         .filter(|(_, it)| it.moving_to.is_some())
         .for_each(|(_, it)| transfer::send(topics, it.id));
+    for (_, topic) in view.topics().filter(|(_, it)| it.owner != node && topics.store.has(it.id)) {
+        tokio::spawn(let_go(Arc::clone(topics), topic.id, topic.owner));
+    }
     tokio::spawn(run(Arc::downgrade(topics), revisions, view));
 }
 
@@ -92,8 +95,12 @@ impl Step<'_> {
         let Step { topics, before, view } = self;
         let node = topics.meta.node();
         if topic.owner != node {
-            let (topics, id, owner) = (Arc::clone(topics), topic.id, topic.owner);
-            ending.spawn(async move { topics.assign(id, owner).await });
+            let letting_go = let_go(Arc::clone(topics), topic.id, topic.owner);
+            // After a failover its last writes may wait for the shared store, and nobody waits for their end.
+            match view.tail(node, topic.id) {
+                Some(_) => drop(tokio::spawn(letting_go)),
+                None => drop(ending.spawn(letting_go)),
+            }
             return;
         }
         if topic.moving_to.is_some() {
@@ -120,6 +127,18 @@ impl Step<'_> {
                 let _ = topics.get_by_id(topic.id).await;
             }
         }
+    }
+}
+
+/// Ends a topic that `owner` serves, and lets the log forget it.
+async fn let_go(topics: Arc<Topics>, id: TopicId, owner: NodeId) {
+    topics.assign(id, owner).await;
+    topics.has_gone(id);
+    // A broker that is alone has sent its log to nobody.
+    if topics.brokers.is_some()
+        && let Err(fault) = transfer::forget_foreign(&topics, id).await
+    {
+        tracing::warn!(%id, %fault, "the log keeps a topic of another broker until the next start");
     }
 }
 

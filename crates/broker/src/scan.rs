@@ -13,13 +13,16 @@ use tokio::sync::oneshot;
 /// The log of a topic that has one.
 ///
 /// # Errors
-/// `Precondition` when the topic is `NonReliable`.
+/// `Precondition` when the topic is `NonReliable`; `Retry` when it has just gone to another broker.
 pub(crate) fn log_of(
     node: &crate::node::Node,
     name: &TopicName,
     topic: &catalog::Topic,
 ) -> Result<TopicLog, Fault> {
     match topic.delivery {
+        Delivery::Reliable if topic.owner != node.meta.node() => {
+            Err(Fault::retry(format!("broker {} serves topic `{name}`; try again", topic.owner)))
+        }
         Delivery::Reliable => Ok(node.store.topic(topic.id, topic.epoch)),
         Delivery::NonReliable => Err(Fault::precondition(format!(
             "topic `{name}` keeps no messages: it is NonReliable, and they go to who listens at that moment"

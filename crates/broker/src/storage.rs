@@ -7,14 +7,15 @@
 //! beyond that promise.
 
 use crate::clock::Clock;
+use crate::cluster;
 use danube_catalog::{Catalog, OnWaitTimeout, Storage, WriteBuffer};
 use danube_core::intent::Persistence;
 use danube_core::{Fault, NodeId};
 use danube_meta::Meta;
 use danube_store::{Bases, Cutter};
 use danube_tier::{
-    AwayDisk, Beside, Buffer, BufferError, Buffering, Costs, OwnerError, Place, PlaceError, Pulse,
-    Requests, ShipError, Shipped, Shipping, begin, watch,
+    AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, OwnerError, Place,
+    PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, begin, watch,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -30,6 +31,8 @@ const UNSHIPPED_MAX: Duration = Duration::from_secs(5);
 const BUFFERED_MAX: Duration = Duration::from_mins(1);
 /// Pause before it is tried once more to begin.
 const PAUSE: Duration = Duration::from_secs(5);
+/// Pause before the catalog is asked once more.
+const REJOIN_PAUSE: Duration = Duration::from_millis(250);
 /// How long a broker that stops waits for the last of its log to arrive.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -269,6 +272,8 @@ pub(crate) struct Shipper {
     pub local_bytes_max: u64,
     /// Cuts the journal for a write buffer, from a frame on.
     pub buffer_cutter: Box<dyn Fn(u64) -> Option<Cutter> + Send + Sync>,
+    /// Has the log refuse writes to topics that failed over.
+    pub fence: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Shipper {
@@ -295,9 +300,18 @@ impl Shipper {
         while let Some((cutter, bases)) = store() {
             let Err(failed) = self.ship(storage, cutter, bases).await else { return };
             let why = failed.to_string();
+            let is_in_cluster = self.meta.view().broker(self.meta.node()).is_some();
+            if is_in_cluster && matches!(failed, Failed::Ship(ShipError::Fenced(_))) {
+                tracing::warn!(
+                    "the others had given this broker up and fenced its log; it begins another one"
+                );
+                continue;
+            }
             if failed.is_final() {
                 tracing::error!(why, "the log is not shipped any more");
                 self.shared.set(State::Ended(why));
+                // Whoever waits was left to the next cutters, and is refused when they end.
+                drop((store(), (self.buffer_cutter)(0)));
                 return std::future::pending().await;
             }
             tracing::warn!(why, "the log cannot be shipped; it is tried again");
@@ -307,9 +321,10 @@ impl Shipper {
     }
 
     async fn ship(&self, storage: &Storage, cutter: Cutter, bases: Bases) -> Result<(), Failed> {
-        let place = place(storage, self.meta.node())?;
+        let place = place_made(storage, self.meta.node())?;
         let (store, pulse) = watch(&place)?;
         let run = begin(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
+        self.rejoin().await;
         let (tell, told) = watched::channel(Shipped::default());
         let shipping = Shipping::new(store, run, beside(self.meta.clone()), tell);
         let shipping = match self.shared.disk.get() {
@@ -328,6 +343,17 @@ impl Shipper {
             done = shipping.run(cutter, bases) => Ok(done?),
             never = buffering => match never {},
         }
+    }
+
+    /// To be called between the begin of a log and its first acknowledgement. An heir that has fenced the log before does not
+    /// know of this one: so its failover is called off here, or it is complete, and this broker refuses its topics. A later heir
+    /// fences this log.
+    async fn rejoin(&self) {
+        while let Err(fault) = cluster::back(&self.meta).await {
+            self.shared.set(State::Opening(Some(fault.message)));
+            tokio::time::sleep(REJOIN_PAUSE).await;
+        }
+        (self.fence)();
     }
 
     /// Ends once the catalog says something else than `known`.
@@ -420,4 +446,17 @@ pub(crate) fn place(storage: &Storage, node: NodeId) -> Result<Place, PlaceError
         false => format!("{}/broker-{node}", storage.root.trim_end_matches('/')),
     };
     Place::new(storage.backend.parse()?, &root, storage.options.clone())
+}
+
+/// The same, with the broker's own directory where that is below a shared one.
+///
+/// # Errors
+/// As [`place`].
+pub(crate) fn place_made(storage: &Storage, node: NodeId) -> Result<Place, PlaceError> {
+    let place = place(storage, node)?;
+    if place.backend() == Backend::Filesystem && !node.is_alone() {
+        // Never the shared one, whose volume may not be mounted. Who opens the place is told what is missing.
+        let _ = std::fs::create_dir(place.root());
+    }
+    Ok(place)
 }

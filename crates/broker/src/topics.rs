@@ -15,6 +15,7 @@ mod table;
 mod unload_under_load;
 
 use crate::clock::Clock;
+use crate::cluster::copies;
 use crate::cluster::transfer::Transfers;
 use crate::node::CALL_TIMEOUT;
 use crate::schema::Schemas;
@@ -27,6 +28,7 @@ use danube_core::{
     ConsumerId, Delivery, Epoch, Fault, FaultKind, NodeId, Offset, ProducerId, TopicId, TopicName,
 };
 use danube_store::Bounds;
+use danube_wire::peer::Copies;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -73,6 +75,10 @@ impl Route for Topics {
     fn neighbour(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
         let id = self.known(name)?;
         self.table.get_now(id, || self.make(id)).map_err(|why| unavailable(name, why))
+    }
+
+    fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {
+        copies::publish(self, copies).boxed()
     }
 
     fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
@@ -128,7 +134,8 @@ impl Topics {
         })
     }
 
-    fn known(&self, name: &TopicName) -> Result<TopicId, Fault> {
+    /// The number of the topic of that name.
+    pub(crate) fn known(&self, name: &TopicName) -> Result<TopicId, Fault> {
         let view = self.meta.view();
         view.topic(name).map(|topic| topic.id).ok_or_else(|| {
             Fault::not_found(format!(
@@ -216,7 +223,9 @@ impl Topics {
     /// Whether it is a branch, and the log does not have yet what it shares.
     fn is_bare(&self, topic: &catalog::Topic) -> bool {
         let shares = topic.branch_of.as_ref().is_some_and(|branch| branch.end > Offset(0));
-        shares && !self.store.topic(topic.id, topic.epoch).is_recorded()
+        shares
+            && topic.owner == self.meta.node()
+            && !self.store.topic(topic.id, topic.epoch).is_recorded()
     }
 
     /// Has every branch of a topic begin with what it shares, before the log forgets that one.

@@ -266,6 +266,9 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/Overview", Lookup, Each, Read),
     row("/danube.control.v1.Control/ListConnections", ManageBroker, Cluster, Read),
     row("/danube.control.v1.Control/DescribeStorage", ManageCluster, Cluster, Read),
+    row("/danube.control.v1.Control/DescribeCluster", ManageCluster, Cluster, Read),
+    row("/danube.control.v1.Control/ForceMove", ManageCluster, Cluster, Destructive),
+    row("/danube.control.v1.Control/FinalizeUpgrade", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/WhoAmI", Lookup, Caller, Read),
     row("/danube.control.v1.Control/CheckAccess", ManageCluster, Cluster, Read),
     // To open one; each producer in it needs `Produce`, and each topic that is joined `Consume`.

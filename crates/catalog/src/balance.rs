@@ -5,7 +5,8 @@
 //! Law: each move makes the difference between two brokers smaller, and none bigger; so what is planned after all of it is
 //! nothing.
 
-use crate::{Catalog, Topic, is_audit_topic};
+use crate::failover::Company;
+use crate::{Catalog, is_audit_topic};
 use danube_core::ids::{Epoch, NodeId, TopicId};
 use danube_core::name::TopicName;
 use std::collections::BTreeMap;
@@ -26,9 +27,6 @@ pub struct Move {
     /// Why, for people.
     pub reason: String,
 }
-
-/// Partitions of a topic and their dead letters, which stay together.
-type Company<'a> = Vec<(&'a TopicName, &'a Topic)>;
 
 impl Catalog {
     /// The brokers that take topics, with how many each will have once all moves are done.

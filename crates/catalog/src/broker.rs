@@ -5,9 +5,9 @@
 //! Law: a topic goes to a broker that is there and takes some; it stays with the topics that it works with, which are the
 //! partitions of its name and their dead letters, so that a dead letter and what it was are in one log.
 
-use crate::{Catalog, Topic, is_audit_topic};
+use crate::{Catalog, Map, Tail, Topic, is_audit_topic};
 use danube_core::fault::Fault;
-use danube_core::ids::{Incarnation, NodeId, WallMs};
+use danube_core::ids::{Incarnation, NodeId, TopicId, WallMs};
 use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,12 @@ pub struct Broker {
     pub log_opened: Incarnation,
     /// The format level that it knows.
     pub level: u32,
+    /// How often failovers of its topics were begun.
+    #[serde(default)]
+    pub(crate) failovers: u64,
+    /// Topics that failed over from it, until it has recovered what its disk has of them.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub tails: Map<TopicId, Tail>,
 }
 
 /// Where a broker is.
@@ -178,7 +184,7 @@ impl Catalog {
     pub(crate) fn give(&mut self, name: &TopicName, owner: NodeId) {
         let Some(topic) = self.topic_mut(name) else { return };
         let before = std::mem::replace(&mut topic.owner, owner);
-        topic.moving_to = None;
+        (topic.moving_to, topic.failover) = (None, None);
         topic.epoch.0 = topic.epoch.0.saturating_add(1);
         self.count_owned(before, -1);
         self.count_owned(owner, 1);
@@ -200,9 +206,12 @@ impl Catalog {
         let owner = topic.owner;
         let since = self.broker(owner)?.away_since?;
         let seconds = now.0.saturating_sub(since.0) / 1000;
-        let why = match topic.is_free_to_go() {
-            true => "another broker is about to serve it",
-            false => "its disk has the only copy",
+        let why = match (topic.failover, topic.persistence()) {
+            (Some(failover), _) => {
+                format!("broker {} is taking the topic over from shared storage", failover.heir)
+            }
+            (None, Persistence::Wal) => "its disk has the only copy".to_owned(),
+            (None, _) => "no other broker can take the topic at the moment".to_owned(),
         };
         Some(format!("broker {owner} has been away for {seconds} s, and {why}"))
     }

@@ -20,7 +20,9 @@ pub mod settings;
 mod applied;
 mod balance;
 mod broker;
+mod diagnosis;
 mod document;
+mod failover;
 mod namespace;
 mod overrides;
 mod snapshot;
@@ -39,6 +41,8 @@ pub use applied::{
 };
 pub use balance::Move;
 pub use broker::{BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState};
+pub use diagnosis::{Diagnosis, Finding, Presence};
+pub use failover::{Failover, Tail};
 pub use namespace::Namespace;
 pub use overrides::{LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};
 pub use storage::{Storage, StorageMode};
@@ -181,6 +185,29 @@ impl Catalog {
         next.level = next.level.max(command.level);
         *self = next;
         Ok(outcome)
+    }
+
+    /// The format level that a broker must know to read this.
+    pub fn level(&self) -> u32 {
+        self.level
+    }
+
+    /// Whether `command` may be proposed. A broker stops at a command that it cannot read, so a cluster stays at its level
+    /// until somebody [raises it](change::FinalizeUpgrade); until then each broker can go back to the version before.
+    ///
+    /// # Errors
+    /// `Precondition`, with what to do.
+    pub fn check_level(&self, command: &Command) -> Result<(), Fault> {
+        if self.brokers.is_empty() || command.level <= self.level {
+            return Ok(());
+        }
+        Err(Fault::precondition(format!(
+            "`{}` needs format level {}, and the cluster is at level {}; once all brokers run this version, raise it: \
+             danube ctl cluster finalize-upgrade",
+            command.change.tag(),
+            command.level,
+            self.level
+        )))
     }
 
     /// The topic, or topic partition, called `name`.

@@ -7,7 +7,7 @@
 //! client can make grow has a bound here.
 
 use super::subject::keep_latest;
-use super::{Map, TopicOverrides};
+use super::{Catalog, Failover, Map, TopicOverrides};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
 use danube_core::intent::{Delivery, Persistence, StreamSettings, WalSyncMode};
@@ -36,6 +36,9 @@ pub struct Topic {
     /// The broker that owns it once it is released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<NodeId>,
+    /// Who takes it from the shared store, while its owner is away. Level 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<Failover>,
     /// When it was made.
     pub created_at: WallMs,
     /// How messages travel.
@@ -91,6 +94,7 @@ impl Topic {
             owner: NodeId::ALONE,
             epoch: Epoch(1),
             moving_to: None,
+            failover: None,
             created_at,
             delivery: settings.as_ref().map_or(delivery, |settings| settings.delivery),
             settings,
@@ -244,6 +248,39 @@ impl Topic {
             Fault::new(FaultKind::Exhausted, "all subscription numbers of the topic have been used")
         })?);
         Ok(id)
+    }
+}
+
+impl Catalog {
+    /// The topic that keeps the dead letters that are meant by `name`: itself if it keeps some of another, else
+    /// the one to which its own go, of `subscription` where that sends them elsewhere.
+    pub fn letters_of(
+        &self,
+        name: &TopicName,
+        subscription: Option<&SubscriptionName>,
+    ) -> TopicName {
+        let sent_by = |topic: &Topic, subscription: &SubscriptionName| {
+            topic.failure_policy(subscription)?.dead_letter_topic.clone()
+        };
+        let takes_letters = || {
+            self.topics().any(|(of, topic)| {
+                topic.dead_letter_topic(&of.base()).as_ref() == Some(name)
+                    || topic
+                        .subscriptions
+                        .keys()
+                        .any(|known| sent_by(topic, known).as_ref() == Some(name))
+            })
+        };
+        if name.is_dead_letter() || takes_letters() {
+            return name.clone();
+        }
+        let partitions = self.partitions(name);
+        let mut topics = partitions.iter().filter_map(|partition| self.topic(partition));
+        let own = topics.find_map(|topic| {
+            let sent = subscription.and_then(|subscription| sent_by(topic, subscription));
+            sent.or_else(|| topic.dead_letter_topic(&name.base()))
+        });
+        own.unwrap_or_else(|| name.clone())
     }
 }
 

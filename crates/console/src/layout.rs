@@ -19,6 +19,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("/namespaces", "Namespaces"),
     ("/access", "Access"),
     ("/broker", "Broker"),
+    ("/cluster", "Cluster"),
     ("/apply", "Apply"),
     ("/operations", "Operations"),
 ];

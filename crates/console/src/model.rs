@@ -114,6 +114,8 @@ pub(crate) struct Intent {
 pub(crate) struct Partition {
     pub(crate) name: String,
     pub(crate) start_offset: u64,
+    #[serde(default)]
+    pub(crate) gaps: Vec<[u64; 2]>,
     pub(crate) next_offset: u64,
 }
 
@@ -293,10 +295,71 @@ pub(crate) struct Field {
     pub(crate) new: Option<Value>,
 }
 
+impl Partition {
+    /// How many it keeps.
+    pub(crate) fn messages(&self) -> u64 {
+        let left_out = |[first, end]: &[u64; 2]| end.saturating_sub(self.start_offset.max(*first));
+        (self.next_offset - self.start_offset).saturating_sub(self.gaps.iter().map(left_out).sum())
+    }
+
+    /// Where the messages end that are below `end`.
+    pub(crate) fn before_gap(&self, end: u64) -> u64 {
+        let past = |end, [first, last]: &[u64; 2]| {
+            if (*first..=*last).contains(&end) { *first } else { end }
+        };
+        self.gaps.iter().rev().fold(end, past).max(self.start_offset)
+    }
+}
+
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Cluster {
+    pub(crate) health: String,
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) members: Vec<Standing>,
     pub(crate) mode: String,
     pub(crate) brokers: Vec<Member>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Finding {
+    pub(crate) what: String,
+    pub(crate) next: Option<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Standing {
+    pub(crate) broker_id: u64,
+    pub(crate) address: String,
+    pub(crate) state: String,
+    pub(crate) reason: String,
+    pub(crate) role: String,
+    pub(crate) topics: u64,
+    pub(crate) pinned: u64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Spread {
+    pub(crate) brokers: Vec<Load>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Load {
+    pub(crate) broker_id: u64,
+    pub(crate) load: f64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Moves {
+    pub(crate) total: u64,
+    pub(crate) moves: Vec<Move>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Move {
+    pub(crate) topic: String,
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+    pub(crate) waits_for: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]

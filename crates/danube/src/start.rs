@@ -15,7 +15,9 @@ use crate::signals::Signals;
 use crate::stderr::Log;
 use crate::tier;
 use crate::traces::Traces;
-use danube_broker::{Broker, BrokerOptions, CONSENSUS_LOG_TARGET, Inside, Logs};
+use danube_broker::{
+    Broker, BrokerOptions, CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, Inside, Logs,
+};
 use danube_console::{Access, Console, Options};
 use danube_tier::Place;
 use std::io::IsTerminal;
@@ -140,8 +142,15 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let name = signals.next().await;
     notify::stopping();
     tracing::info!(signal = name, "draining; a second signal ends at once");
+    let stop = async {
+        // Platforms say SIGTERM for a broker that may stay away; Ctrl-C is for one that is back in a moment.
+        if name == "SIGTERM" {
+            broker.hand_over().await;
+        }
+        broker.stop().await
+    };
     let stopped = tokio::select! {
-        stopped = broker.stop() => stopped.map_err(|error| error.to_string()),
+        stopped = stop => stopped.map_err(|error| error.to_string()),
         name = signals.next() => Err(format!("stopped by a second signal, {name}")),
     };
     traces.finish().await;
@@ -235,7 +244,7 @@ fn quiet(directives: &str) -> String {
     if says_less || directives.contains(CONSENSUS_LOG_TARGET) {
         return directives.to_owned();
     }
-    format!("{directives},{CONSENSUS_LOG_TARGET}=warn")
+    format!("{directives},{CONSENSUS_LOG_QUIET}")
 }
 
 #[cfg(test)]
@@ -246,11 +255,8 @@ mod tests {
     fn the_consensus_library_is_quiet_unless_asked() {
         let story = format!("{CONSENSUS_LOG_TARGET}=debug");
         for (given, used) in [
-            ("info", format!("info,{CONSENSUS_LOG_TARGET}=warn")),
-            (
-                "info,danube_broker=debug",
-                format!("info,danube_broker=debug,{CONSENSUS_LOG_TARGET}=warn"),
-            ),
+            ("info", format!("info,{CONSENSUS_LOG_QUIET}")),
+            ("info,danube_broker=debug", format!("info,danube_broker=debug,{CONSENSUS_LOG_QUIET}")),
             ("ERROR", "ERROR".to_owned()),
             (&*story, story.clone()),
         ] {

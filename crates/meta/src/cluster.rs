@@ -321,7 +321,19 @@ impl Cluster {
             let answer = if leader == self.node {
                 here().await
             } else {
-                match self.ask((Some(leader), &address), ask(), &[]).await {
+                let ask = ask();
+                let only_reads = matches!(ask, Ask::Latest | Ask::Members);
+                // A leader that hands over answers by itself. Any other one that is deposed may be frozen, and all
+                // proposals of this broker would wait behind this one.
+                let may_hand_over = matches!(ask, Ask::Enrol(_));
+                let deposed = metrics.wait_for(|now| now.current_leader != Some(leader));
+                let answer = tokio::select! {
+                    answer = self.ask((Some(leader), &address), ask, &[]) => answer,
+                    _ = deposed, if !may_hand_over => {
+                        Err(Unsent { is_refused: only_reads, why: "its leader has changed".to_owned() })
+                    }
+                };
+                match answer {
                     Ok(answer) => answer,
                     Err(Unsent { is_refused: true, .. }) => Err(Refusal::NotLeader),
                     Err(Unsent { why, .. }) => return Err(unclear(&why)),

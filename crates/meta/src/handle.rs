@@ -165,6 +165,7 @@ impl Meta {
     }
 
     async fn order(&self, command: Command) -> Result<Outcome, Fault> {
+        self.view().check_level(&command)?;
         let command = command.from_node(self.node()).encode();
         let (reply, answer) = oneshot::channel();
         let asking = async {
@@ -268,10 +269,11 @@ impl Meta {
         self.published.stats()
     }
 
-    /// Closes the catalog: what was taken is finished, and when this returns the files are closed
+    /// Closes the catalog: what was taken is finished unless it waits for other brokers, and when this returns the files are closed
     /// and another process may have them. Proposals from now on are refused with
     /// [`Retry`](danube_core::FaultKind::Retry). Closing twice does no harm.
     pub async fn close(&self) {
+        self.published.close();
         // Where nobody takes the request any more it is closing already.
         let _ = self.requests.send(Request::Close).await;
         let mut alive = self.alive.clone();

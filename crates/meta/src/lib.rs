@@ -49,3 +49,7 @@ pub const CONSENSUS_LOG_TARGET: &str = "openraft";
 
 /// The name of the catalog's file in its directory, for whoever looks at a directory from outside.
 pub const FILE_NAME: &str = file::FILE;
+/// What of it an operator wants. Left out is what it says of a broker that is away, many times a second; that is logged here,
+/// once.
+pub const CONSENSUS_LOG_QUIET: &str =
+    "openraft=warn,openraft::replication=off,openraft::engine::handler::replication_handler=error";

@@ -32,6 +32,8 @@ pub(crate) struct Way {
     cluster: Arc<Cluster>,
     to: u64,
     address: String,
+    /// Whether it was logged that it cannot be reached.
+    is_told: bool,
 }
 
 type Failed<E> = RPCError<u64, BasicNode, E>;
@@ -40,19 +42,20 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Way;
 
     async fn new_client(&mut self, to: u64, at: &BasicNode) -> Way {
-        Way { cluster: Arc::clone(&self.0), to, address: at.addr.clone() }
+        Way { cluster: Arc::clone(&self.0), to, address: at.addr.clone(), is_told: false }
     }
 }
 
 impl Way {
     async fn ask<T: DeserializeOwned, E: std::error::Error>(
-        &self,
+        &mut self,
         ask: Ask,
         rest: &[u8],
     ) -> Result<T, Failed<E>> {
+        let replicates = !matches!(ask, Ask::Vote(_));
         let answer: Result<Answer<T>, Unsent> =
             self.cluster.ask((Some(self.to), &self.address), ask, rest).await;
-        match answer {
+        let answer = match answer {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(refusal)) => {
                 let why = io::Error::other(crate::cluster::fault(refusal).message);
@@ -62,7 +65,12 @@ impl Way {
                 Err(RPCError::Unreachable(Unreachable::new(&unsent)))
             }
             Err(unsent) => Err(RPCError::Network(NetworkError::new(&unsent))),
+        };
+        let was_told = std::mem::replace(&mut self.is_told, answer.is_err());
+        if let (Err(why), true) = (&answer, replicates && !was_told) {
+            tracing::warn!(broker = self.to, %why, "the catalog cannot be sent to a broker");
         }
+        answer
     }
 }
 

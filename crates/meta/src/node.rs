@@ -34,9 +34,10 @@ const LEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two looks at who is there to form a cluster with, and how long one may take to answer.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
-/// A leader says so each 250 ms; one that was not heard of for 1 to 2 s is none any more.
+/// A leader says so each 250 ms. The engine grants it the longest election timeout as a lease, and waits for another timeout
+/// after that: so one that was not heard of for 1.5 to 2 s is none any more.
 const HEARTBEAT_MS: u64 = 250;
-const ELECTION_MS: (u64, u64) = (1_000, 2_000);
+const ELECTION_MS: (u64, u64) = (500, 1_000);
 /// Bytes of a snapshot that travel at a time.
 const SNAPSHOT_PART: u64 = 1 << 20;
 /// A new file is for this node.
@@ -381,7 +382,14 @@ async fn write(
     commands: Vec<serde_json::Value>,
     replies: Vec<oneshot::Sender<Result<Outcome, Fault>>>,
 ) {
-    match cluster.write(Batch { commands }).await {
+    let written = tokio::select! {
+        written = cluster.write(Batch { commands }) => written,
+        // Without a quorum it would never end.
+        () = cluster.published.closing(), if !cluster.address.is_empty() => {
+            Err(Fault::retry("the catalog is closing; the change may still happen, so look at another broker"))
+        }
+    };
+    match written {
         Ok(written) => {
             debug_assert_eq!(written.ends.len(), replies.len(), "one end for each command");
             for (reply, end) in replies.into_iter().zip(written.ends) {

@@ -20,6 +20,7 @@ pub(crate) struct Published {
     next_topic: watch::Sender<TopicId>,
     /// How often it changed who may do what.
     security: watch::Sender<u64>,
+    is_closing: watch::Sender<bool>,
     stopped: OnceLock<Fault>,
     engine: OnceLock<Engine>,
     snapshot_bytes: AtomicU64,
@@ -59,6 +60,7 @@ impl Published {
             revision: watch::Sender::new(0),
             next_topic: watch::Sender::new(TopicId(0)),
             security: watch::Sender::new(0),
+            is_closing: watch::Sender::new(false),
             stopped: OnceLock::new(),
             engine: OnceLock::new(),
             snapshot_bytes: AtomicU64::new(0),
@@ -99,6 +101,16 @@ impl Published {
     /// Keeps the first reason why applying stopped; what follows are its consequences.
     pub(crate) fn stop(&self, reason: Fault) {
         let _ = self.stopped.set(reason);
+    }
+
+    /// Says that the catalog is about to be closed.
+    pub(crate) fn close(&self) {
+        self.is_closing.send_replace(true);
+    }
+
+    /// Waits until it is.
+    pub(crate) async fn closing(&self) {
+        let _ = self.is_closing.subscribe().wait_for(|is_closing| *is_closing).await;
     }
 
     /// Where the engine's own figures come from, from now on.

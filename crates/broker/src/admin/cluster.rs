@@ -3,17 +3,18 @@
 //! Law: nothing is removed that has the only copy of something, and a broker that is alone says that it is.
 
 use crate::clock::Clock;
+use crate::cluster::drain;
 use crate::context::Context;
 use crate::guard::Caller;
-use danube_catalog::change::{AssignTopic, RemoveBroker, SetBrokerState};
-use danube_catalog::{BrokerState, Catalog, Topic, audit_topic, is_audit_topic};
-use danube_core::{Fault, FaultKind, NodeId, TopicId, TopicName};
+use danube_catalog::change::{FinalizeUpgrade, ForceMove, Outcome, RemoveBroker, SetBrokerState};
+use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
+use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_meta::{Enrol, Member};
-use danube_wire::proto::danube_admin as proto;
-use futures::StreamExt;
+use danube_wire::proto::{control, danube_admin as proto};
+
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// Votes in a cluster, unless somebody asks for another number: two brokers may be away then.
 const VOTERS: usize = 5;
@@ -24,8 +25,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 const UNLOAD_SECONDS: u32 = 60;
 /// Topics that are named where they cannot move.
 const NAMED_MAX: usize = 100;
-/// Topics that may move at a time.
-const MOVES_MAX: usize = 64;
+/// How long an answer waits for a move whose caller has named no time; the move goes on after that.
+const ANSWER: Duration = Duration::from_secs(10);
 
 pub(super) fn clustered(context: &Context) -> Result<(), Fault> {
     match context.brokers {
@@ -149,26 +150,62 @@ pub(super) async fn remove(
     Ok(proto::RemoveNodeResponse { success: true, message })
 }
 
-/// Has another broker keep what one has noted that is to go.
+/// Has another broker keep what one has noted that is to go; of one that is away, what a shared store has of that.
 async fn give_audit_log(context: &Context, broker: NodeId) -> Result<(), Fault> {
     let view = context.meta.view();
-    let name = TopicName::parse(&audit_topic(broker))?;
-    let Some(topic) = view.topic(&name).filter(|topic| topic.owner == broker) else {
+    let theirs = view.topics().filter(|(_, topic)| topic.owner == broker);
+    let theirs: Vec<&TopicName> = theirs.map(|(name, _)| name).collect();
+    if !theirs.iter().all(|name| is_audit_topic(name)) {
         return Ok(());
-    };
-    let is_last = view.topics_owned(broker) == 1;
-    let Some(to) = view.heirs(broker, [&name].into_iter()).filter(|_| is_last) else {
-        return Ok(());
-    };
-    let assign = AssignTopic { topic: topic.id, epoch: topic.epoch, to: to[0], is_free: false };
-    context.change(assign).await?;
-    let until = Instant::now() + Duration::from_secs(UNLOAD_SECONDS.into());
-    match moved_away(context, broker, (topic.id, to[0]), until).await {
-        None => Ok(()),
-        Some(name) => Err(Fault::retry(format!(
-            "broker {broker} does not give its audit log `{name}` away; is it there?"
-        ))),
     }
+    if view.broker(broker).is_some_and(|known| known.away_since.is_none()) {
+        drain::run(context, drain::plan(&view, broker, |_| true)?, 1, ANSWER).await;
+        return Ok(());
+    }
+    for name in theirs {
+        context.change(ForceMove { broker, topic: Some(name.clone()) }).await?;
+    }
+    // If it has them still, it is not removed, and that says so.
+    let _ = timeout(ANSWER, context.until(|view| view.topics_owned(broker) == 0)).await;
+    Ok(())
+}
+
+/// Has topics of a broker that is away go on without its disk.
+pub(super) async fn force_move(
+    context: &Context,
+    caller: Caller,
+    request: control::ForceMoveRequest,
+) -> Result<control::ForceMoveResponse, Fault> {
+    clustered(context)?;
+    let topic = request.topic.as_deref().map(TopicName::parse).transpose()?;
+    let broker = match (&topic, request.broker_id) {
+        (None, Some(broker)) => NodeId(broker),
+        (Some(name), None) => {
+            let (partitions, view) = (context.partitions(name)?, context.meta.view());
+            let owners = partitions.iter().filter_map(|name| view.topic(name)).map(|it| it.owner);
+            let away = owners.max_by_key(|owner| view.broker(*owner).and_then(|it| it.away_since));
+            away.unwrap_or(context.meta.node())
+        }
+        _ => return Err(Fault::invalid("name a topic or a broker, and not both")),
+    };
+    let outcome = context.change_by(ForceMove { broker, topic }, caller.by("")).await?;
+    let topics = if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
+    let pending = |view: &Catalog| {
+        view.topics().filter(|(_, it)| it.owner == broker && it.failover.is_some()).count() as u64
+    };
+    let _ = timeout(ANSWER, context.until(|view| pending(view) == 0)).await;
+    let pending = pending(&context.meta.view());
+    Ok(control::ForceMoveResponse { broker_id: broker.0, topics, pending })
+}
+
+/// Raises the cluster's format level.
+pub(super) async fn finalize_upgrade(
+    context: &Context,
+    _: control::FinalizeUpgradeRequest,
+) -> Result<control::FinalizeUpgradeResponse, Fault> {
+    clustered(context)?;
+    context.change(FinalizeUpgrade {}).await?;
+    Ok(control::FinalizeUpgradeResponse { level: context.meta.view().level() })
 }
 
 /// Has a broker take topics.
@@ -203,56 +240,24 @@ pub(super) async fn unload(
             // It writes there for as long as it is there.
             && !is_audit_topic(name)
     };
-    let is_theirs = |name: &TopicName, topic: &Topic| topic.owner == broker && is_meant(name);
-    let theirs: Vec<_> = view.topics().filter(|(name, topic)| is_theirs(name, topic)).collect();
+    // Before anything is changed.
+    let moves = drain::plan(&view, broker, is_meant)?;
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
-    let mut answer = proto::UnloadBrokerResponse {
-        started: !request.dry_run,
-        total: count(theirs.len()),
-        pending: count(theirs.len()),
-        ..Default::default()
-    };
+    let (started, total) = (!request.dry_run, count(moves.len()));
+    let mut answer =
+        proto::UnloadBrokerResponse { started, total, pending: total, ..Default::default() };
     if request.dry_run {
         return Ok(answer);
     }
-    // Before anything is changed.
-    let heirs = view.heirs(broker, theirs.iter().map(|(name, _)| *name)).ok_or_else(|| {
-        Fault::precondition(format!(
-            "no other broker takes topics, so those of {broker} stay; activate one: danube ctl brokers activate"
-        ))
-    })?;
     let reason = "it is unloaded".to_owned();
     let drain = SetBrokerState { broker, state: BrokerState::Draining, reason: reason.clone() };
     context.change_by(drain, caller.by("")).await?;
-    let moves = theirs.iter().zip(heirs).map(|((_, topic), to)| AssignTopic {
-        topic: topic.id,
-        epoch: topic.epoch,
-        to,
-        is_free: false,
-    });
-    let moves: Vec<_> = moves.collect();
     let seconds =
         if request.timeout_seconds == 0 { UNLOAD_SECONDS } else { request.timeout_seconds };
-    let until = Instant::now() + Duration::from_secs(seconds.into());
-    let moving = moves.into_iter().map(|assign| async move {
-        if Instant::now() < until {
-            // One that has moved or gone by itself is as good.
-            let _ = context.meta.propose(assign, Clock::wall()).await;
-        }
-        moved_away(context, broker, (assign.topic, assign.to), until).await
-    });
-    let parallel = (request.max_parallel as usize).clamp(1, MOVES_MAX);
-    let mut moving = futures::stream::iter(moving).buffer_unordered(parallel);
-    while let Some(stays) = moving.next().await {
-        match stays {
-            None => answer.succeeded += 1,
-            Some(name) if answer.failed_topics.len() < NAMED_MAX => {
-                answer.failed_topics.push(name.to_string());
-            }
-            Some(_) => {}
-        }
-    }
-    answer.pending = answer.total - answer.succeeded;
+    let patience = Duration::from_secs(seconds.into());
+    let stayed = drain::run(context, moves, request.max_parallel as usize, patience).await;
+    (answer.pending, answer.succeeded) = (count(stayed.len()), total - count(stayed.len()));
+    answer.failed_topics = stayed.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     let view = context.meta.view();
     let has_more = view.topics().any(|(name, it)| it.owner == broker && !is_audit_topic(name));
     if !has_more {
@@ -260,24 +265,6 @@ pub(super) async fn unload(
         context.change(drained).await?;
     }
     Ok(answer)
-}
-
-/// Waits until another broker has a topic of `broker`; its name if it stays, or goes nowhere any more.
-async fn moved_away(
-    context: &Context,
-    broker: NodeId,
-    (topic, to): (TopicId, NodeId),
-    until: Instant,
-) -> Option<TopicName> {
-    let mut revisions = context.meta.watch();
-    loop {
-        let view = context.meta.view();
-        let (name, known) = view.topic_by_id(topic).filter(|(_, topic)| topic.owner == broker)?;
-        let goes = known.moving_to == Some(to);
-        if !goes || !matches!(timeout_at(until, revisions.changed()).await, Ok(Ok(()))) {
-            return Some(name.clone());
-        }
-    }
 }
 
 /// All brokers, of which the one that is alone is one.
@@ -292,21 +279,25 @@ pub(super) async fn list(
     let view = context.meta.view();
     let brokers = view.brokers().map(|(node, broker)| {
         let member = members.iter().find(|member| member.node == node);
-        let status = match member {
-            _ if broker.away_since.is_some() => "away",
-            Some(member) if !member.is_alive() => "silent",
-            _ => broker.state.as_str(),
-        };
         proto::BrokerInfo {
             broker_id: node.to_string(),
             broker_addr: broker.at.broker.clone(),
             broker_role: role(member).to_owned(),
             admin_addr: broker.at.admin.clone(),
             metrics_addr: format!("{}/metrics", broker.at.http),
-            broker_status: status.to_owned(),
+            broker_status: state(broker, member).to_owned(),
         }
     });
     Ok(proto::BrokerListResponse { brokers: brokers.collect() })
+}
+
+/// How a broker does, in a word.
+pub(super) fn state(broker: &Broker, member: Option<&Member>) -> &'static str {
+    match member {
+        _ if broker.away_since.is_some() => "away",
+        Some(member) if !member.is_alive() => "silent",
+        _ => broker.state.as_str(),
+    }
 }
 
 fn role(member: Option<&Member>) -> &'static str {

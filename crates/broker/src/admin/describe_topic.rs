@@ -85,11 +85,14 @@ pub(super) async fn whole(
     for partition in &names {
         let Some(topic) = view.topic(partition) else { continue };
         let state = context.topics.describe(partition).await?;
+        let log = crate::scan::log_of(context, partition, topic).ok();
+        let gaps = log.iter().flat_map(|log| log.gaps()).filter(|gap| gap.end > state.start);
         answer.partitions.push(control::Partition {
             name: partition.to_string(),
             topic_id: topic.id.0,
             start_offset: state.start.0,
             next_offset: state.next.0,
+            gaps: gaps.map(|gap| control::Gap { first: gap.start.0, end: gap.end.0 }).collect(),
             broker_id: topic.owner.to_string(),
         });
         let TopicDescription { subscriptions, .. } = state;

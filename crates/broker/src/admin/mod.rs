@@ -13,6 +13,7 @@ mod configure_topic;
 mod connections;
 mod create_topic;
 mod delete_topic;
+mod describe_cluster;
 mod describe_topic;
 mod desired_state;
 mod documents;
@@ -171,6 +172,9 @@ impl Control for Admin {
     gathered!("Control", overview, overview::call, control::OverviewRequest => control::OverviewResponse, overview::merge::widen, overview::merge::overviews);
     unary!("Control", list_connections, connections::list, control::ListConnectionsRequest => control::ListConnectionsResponse);
     unary!("Control", describe_storage, storage::describe, control::DescribeStorageRequest => control::DescribeStorageResponse);
+    unary!("Control", describe_cluster, describe_cluster::call, control::DescribeClusterRequest => control::DescribeClusterResponse);
+    attributed!("Control", force_move, cluster::force_move, control::ForceMoveRequest => control::ForceMoveResponse);
+    unary!("Control", finalize_upgrade, cluster::finalize_upgrade, control::FinalizeUpgradeRequest => control::FinalizeUpgradeResponse);
     unary!("Control", list_drift, manifests::drift, control::ListDriftRequest => control::ListDriftResponse);
     unary!("Control", list_schema_history, schema::control::history, control::ListSchemaHistoryRequest => control::ListSchemaHistoryResponse);
 }

@@ -128,9 +128,7 @@ impl From {
                 .subscriptions
                 .get(name)
                 .map(|known| log.subscription(known.id, known.start).cursor())),
-            From::Last(count) => {
-                Ok(Some(Offset(log.bounds().next.0.saturating_sub((*count).into()))))
-            }
+            From::Last(count) => Ok(Some(log.last((*count).into()))),
         }
     }
 }

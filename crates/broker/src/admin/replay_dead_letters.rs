@@ -14,22 +14,20 @@
 //! Law: a letter is noted after its copy is as durable as its new topic promises, never before.
 //! Cut short at any point, at most the batch at hand is published twice.
 
+use crate::cluster::copies;
 use crate::context::Context;
 use crate::guard::Caller;
 use crate::scan;
-use crate::schema::Tagged;
 use bytes::Bytes;
 use danube_catalog::access::Permission;
-use danube_catalog::settings::Limit;
-use danube_catalog::{Catalog, Topic};
 use danube_core::delivery::{Progress, ProgressRecord, Step};
 use danube_core::ids::partition_of;
-use danube_core::name::ProducerName;
 use danube_core::{
     Delivery, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId, TopicName,
     WalSyncMode,
 };
 use danube_store::{Bounds, ReadLimit, TopicLog};
+use danube_wire::peer::Copies;
 use danube_wire::proto::{control, danube_admin as proto};
 use danube_wire::record::{self, Record, header};
 use std::collections::BTreeMap;
@@ -99,7 +97,7 @@ pub(super) async fn compatible(
     let subscription = SubscriptionName::parse(&request.subscription)?;
     let letters = match &request.dlq_topic {
         Some(named) => TopicName::parse(named)?,
-        None => letters_of(&context.meta.view(), &source, Some(&subscription)),
+        None => context.meta.view().letters_of(&source, Some(&subscription)),
     };
     let max = match request.max_messages {
         0 => COMPATIBLE_LEN,
@@ -189,7 +187,7 @@ impl Plan {
         let view = context.meta.view();
         let letters = match given {
             Some(letters) => letters,
-            None => letters_of(&view, &name, subscription.as_ref()),
+            None => view.letters_of(&name, subscription.as_ref()),
         };
         caller.check(context, Permission::ManageTopic, &letters)?;
         let origin = (letters != name).then(|| name.base());
@@ -401,8 +399,15 @@ impl Plan {
 
     /// Publishes the batch in its order and waits for all of it.
     async fn publish(&self, context: &Arc<Context>, letters: &mut [Letter]) {
-        let publishes = letters.iter().map(|letter| letter.publish(context));
-        let outcomes = futures::future::join_all(publishes).await;
+        let (view, node) = (context.meta.view(), context.meta.node());
+        let mut targets = letters.iter().filter_map(|it| view.topic(&it.publish.as_ref()?.0));
+        // Calls to another broker overtake each other.
+        let at_once = if targets.all(|it| it.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
+        let mut outcomes = Vec::with_capacity(letters.len());
+        for together in letters.chunks(at_once) {
+            let publishes = together.iter().map(|letter| letter.publish(context));
+            outcomes.extend(futures::future::join_all(publishes).await);
+        }
         for (letter, outcome) in letters.iter_mut().zip(outcomes) {
             if let Err(fault) = outcome {
                 letter.told.error = Some(fault.message);
@@ -446,37 +451,6 @@ impl Plan {
             )
         })
     }
-}
-
-/// The topic that keeps the dead letters that are meant by `name`: itself if it keeps some of another, else
-/// the one to which its own go, of `subscription` where that sends them elsewhere.
-fn letters_of(
-    catalog: &Catalog,
-    name: &TopicName,
-    subscription: Option<&SubscriptionName>,
-) -> TopicName {
-    let sent_by = |topic: &Topic, subscription: &SubscriptionName| {
-        topic.failure_policy(subscription)?.dead_letter_topic.clone()
-    };
-    let takes_letters = || {
-        catalog.topics().any(|(of, topic)| {
-            topic.dead_letter_topic(&of.base()).as_ref() == Some(name)
-                || topic
-                    .subscriptions
-                    .keys()
-                    .any(|known| sent_by(topic, known).as_ref() == Some(name))
-        })
-    };
-    if name.is_dead_letter() || takes_letters() {
-        return name.clone();
-    }
-    let partitions = catalog.partitions(name);
-    let mut topics = partitions.iter().filter_map(|partition| catalog.topic(partition));
-    let own = topics.find_map(|topic| {
-        let sent = subscription.and_then(|subscription| sent_by(topic, subscription));
-        sent.or_else(|| topic.dead_letter_topic(&name.base()))
-    });
-    own.unwrap_or_else(|| name.clone())
 }
 
 /// Where a replay ends.
@@ -544,30 +518,11 @@ impl Letter {
     async fn publish(&self, context: &Arc<Context>) -> Result<(), Fault> {
         // One that cannot be published has said why.
         let Some((to, replayed)) = &self.publish else { return Ok(()) };
-        let handle = context.topics.get(to).await?;
-        if replayed.is_fixed {
-            // Somebody has just written it, so it is held against the topic like any publish.
-            let message = &replayed.message;
-            handle.gate().check(
-                context,
-                Tagged {
-                    schema_id: message.schema_id,
-                    schema_version: message.schema_version,
-                    payload: &message.payload,
-                },
-            )?;
-            let len_max = handle.limit(Limit::MaxMessageSize);
-            if len_max > 0 && message.payload.len() > len_max as usize {
-                return Err(Fault::invalid(format!(
-                    "its new payload has {} bytes; topic `{to}` takes at most {len_max}",
-                    message.payload.len()
-                )));
-            }
-        }
-        let producer = ProducerId::derive(handle.identity().id, PRODUCER);
-        let record = record::encode_trusted(producer, &replayed.message);
-        let name = ProducerName::parse(PRODUCER).expect("a well-formed name");
-        handle.publish(context, producer, name, &[record]).await.map(|_| ())
+        let topic = context.topics.known(to)?;
+        let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
+        let (producer, is_edited) = (Some(PRODUCER.to_owned()), replayed.is_fixed);
+        let copies = Copies { topic: topic.0, records: vec![record], producer, is_edited };
+        copies::publish(context, copies).await
     }
 }
 

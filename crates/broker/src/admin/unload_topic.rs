@@ -1,8 +1,11 @@
 //! Let go of a topic: its clients are told to look it up again, and the next request loads it. The
-//! answer comes when everything that was asked of it before is written.
+//! answer comes when everything that was asked of it before is written. In a cluster it goes to another
+//! broker, with its partitions and dead letters, if one takes topics.
 
+use crate::cluster::drain;
 use crate::context::Context;
 use crate::node::CALL_TIMEOUT;
+use danube_catalog::is_audit_topic;
 use danube_core::ownership::Drain;
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::danube_admin as proto;
@@ -14,7 +17,18 @@ pub(super) async fn call(
     request: proto::TopicRequest,
 ) -> Result<proto::TopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
-    for partition in context.partitions(&name)? {
+    let partitions = context.partitions(&name)?;
+    let is_meant = |other: &TopicName| other.company() == name.company() && !is_audit_topic(other);
+    let plan = |_| drain::plan(&context.meta.view(), context.meta.node(), is_meant).ok();
+    if let Some(moves) = context.brokers.as_ref().and_then(plan)
+        && let Some(stays) =
+            drain::run(context, moves, drain::MOVES_MAX, CALL_TIMEOUT / 2).await.first()
+    {
+        return Err(Fault::precondition(format!(
+            "topic `{stays}` is not with another broker yet; danube ctl brokers moves shows whether it is on its way"
+        )));
+    }
+    for partition in partitions {
         let id = context.meta.view().topic(&partition).map(|topic| topic.id);
         if let Some(id) = id {
             let drained = context.topics.drain(id, Drain::Unload);

@@ -42,8 +42,7 @@ const AGAIN: Duration = Duration::from_millis(50);
 /// Longest answer that is handed on, in bytes.
 const ANSWER_LEN_MAX: usize = 4 * REQUEST_LEN_MAX;
 /// Calls that the catalog answers, which every broker has.
-const OF_THE_CATALOG: [&str; 5] = [
-    "/danube.Discovery/TopicLookup",
+const OF_THE_CATALOG: [&str; 4] = [
     "/danube.Discovery/TopicPartitions",
     "/danube_admin.TopicAdmin/CreateTopic",
     "/danube_admin.TopicAdmin/CreatePartitionedTopic",
@@ -405,17 +404,10 @@ pub(super) async fn hold(
 
 /// Waits until `owner` does not serve the topic any more.
 pub(super) async fn moved(node: &Node, name: &TopicName, owner: NodeId) {
-    let mut revisions = node.meta.watch();
-    let serves = || {
-        let view = node.meta.view();
+    node.until(|view| {
         let first = || view.partitions(name).first().and_then(|first| view.topic(first));
         let is_there = view.broker(owner).is_some_and(|broker| broker.away_since.is_none());
-        let topic = view.topic(name).or_else(first);
-        topic.is_none_or(|topic| is_there && topic.owner == owner)
-    };
-    while serves() {
-        if revisions.changed().await.is_err() {
-            return std::future::pending().await;
-        }
-    }
+        view.topic(name).or_else(first).is_some_and(|topic| !is_there || topic.owner != owner)
+    })
+    .await;
 }

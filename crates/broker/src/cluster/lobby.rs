@@ -1,21 +1,25 @@
 //! What is answered while a broker waits for its cluster: that it is alive, and what it waits for.
 //!
-//! Law: nobody hangs at a port that is open.
+//! Law: nobody hangs at a port that is open, and no connection stays here once the broker serves.
 
-use crate::broker::StartError;
+use crate::broker::{StartError, server};
+use crate::connections::{Door, Seats};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use danube_keys::TlsServer;
 use danube_meta::Waiting;
 use danube_wire::proto::danube_admin as proto;
 use danube_wire::unary;
 use std::convert::Infallible;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::service::Routes;
 
 /// What `danube ctl` asks a new broker, to know whom to add.
 const STATUS: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
@@ -23,11 +27,13 @@ const STATUS: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
 /// Answers at the addresses of `doors`, until it is dropped.
 pub(super) async fn serve(
     doors: [&TcpListener; 2],
+    tls: Option<&TlsServer>,
     raft_addr: &str,
     told: watch::Receiver<Option<Waiting>>,
 ) -> Result<Infallible, StartError> {
     let failed = |error: std::io::Error| StartError::Options(error.to_string());
-    let mut serving = tokio::task::JoinSet::new();
+    let over = CancellationToken::new();
+    let _ends_connections = over.clone().drop_guard();
     for door in doors {
         let copy = rustix::io::dup(door).map_err(|error| failed(error.into()))?;
         let copy = TcpListener::from_std(copy.into()).map_err(failed)?;
@@ -36,12 +42,14 @@ pub(super) async fn serve(
             .route("/healthz", get(|| async { "ok\n" }))
             .route("/readyz", get(move || async move { refuse_http(&ready) }))
             .fallback(move |request: Request| answer(rest.clone(), raft.clone(), request));
-        serving.spawn(async move { axum::serve(copy, router).await });
-    }
-    while let Some(ended) = serving.join_next().await {
-        if let Ok(Err(error)) = ended {
-            tracing::warn!(%error, "nobody is told that this broker waits");
-        }
+        let door = Door::new(copy, &Seats::of_brokers(), tls.map(TlsServer::config));
+        let over = over.clone().cancelled_owned();
+        tokio::spawn(async move {
+            let router = server().add_routes(Routes::from(router));
+            if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), over).await {
+                tracing::warn!(%error, "nobody is told that this broker waits");
+            }
+        });
     }
     std::future::pending().await
 }

@@ -2,30 +2,39 @@
 //!
 //! Brokers write [letters](letters) to each other about the catalog. Whatever a client asks of a broker that another one
 //! serves is [handed on](gateway), and so are the messages of its consumers ([relay]). Topics [go](transfer) from one to
-//! another with all they have. The one that leads [watches](watch) over the others. What this leaves to others: the consensus (`danube-meta`), who owns what (the catalog),
-//! and everything that a topic does.
+//! another with all they have. The one that leads [watches](watch) over the others; topics of one that is away
+//! [fail over](failover), and it [recovers](recover) the rest when it is back. What this leaves to others: the consensus
+//! (`danube-meta`), who owns what (the catalog), and everything that a topic does.
 //!
 //! Law: a broker that is alone has no port for others, no task and no line of code more on the way of a message.
 
+pub(crate) mod copies;
+pub(crate) mod drain;
+mod failover;
 pub(crate) mod gateway;
 mod letters;
 mod lobby;
+pub(crate) mod peers;
+mod recover;
 pub(crate) mod relay;
 pub(crate) mod transfer;
 mod watch;
 
 pub(crate) use gateway::Brokers;
-pub(crate) use watch::start as watch;
+pub(crate) use recover::fence;
+pub(crate) use watch::back;
 
 use crate::broker::StartError;
 use crate::clock::Clock;
 use crate::node::Addresses;
 use crate::options::{BrokerOptions, ClusterOptions};
+use crate::topics::Topics;
 use danube_catalog::BrokerAddresses;
 use danube_catalog::change::{LEVEL, RegisterBroker};
 use danube_core::{Fault, NodeId};
 use danube_meta::{Meta, MetaOptions, Waiting};
 use danube_wire::connect::{Connector, Credentials, Token};
+use futures::FutureExt;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +47,27 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// Numbers of brokers are whole numbers for every client.
 const NODE_BITS: u32 = 53;
+/// Pause before work in the background is tried again.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Starts what a broker of a cluster does by itself, until it stops.
+pub(crate) fn start(topics: &Arc<Topics>) {
+    if topics.brokers.is_none() {
+        return;
+    }
+    let of = || Arc::clone(topics);
+    for work in [watch::run(of()).boxed(), failover::run(of()).boxed(), recover::run(of()).boxed()]
+    {
+        tokio::spawn(topics.stopping.clone().run_until_cancelled_owned(work));
+    }
+}
+
+/// Does what waits for a disk on a thread for that.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Fault> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Fault::internal(error.to_string()))
+}
 
 /// What opens the catalog as one of a cluster.
 pub(crate) struct Joining<'a> {
@@ -75,7 +105,7 @@ impl Joining<'_> {
         let meta = MetaOptions::new(options.data_dir.join("raft"));
         let opening = Meta::open_in_cluster(meta, joining);
         tokio::pin!(opening);
-        let lobby = lobby::serve(doors, &raft, told.clone());
+        let lobby = lobby::serve(doors, options.security.tls.as_ref(), &raft, told.clone());
         tokio::pin!(lobby);
         loop {
             tokio::select! {
@@ -108,7 +138,8 @@ pub(crate) async fn register(
     };
     let at = BrokerAddresses { broker: broker.to_owned(), admin, http: url(at.http.port()), raft };
     let register = RegisterBroker { at, level: LEVEL, drained: cluster.join };
-    meta.propose(register, Clock::wall()).await.map(drop)
+    meta.propose(register, Clock::wall()).await?;
+    drain::resume(meta).await
 }
 
 /// Where others reach `listener`: on the host that clients are told, else where it is bound.

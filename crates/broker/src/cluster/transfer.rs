@@ -7,23 +7,21 @@
 //! Law: an owner serves its topic until the catalog says that another one has it. Whoever fails in between leaves the topic
 //! where it was.
 
-use super::letters;
+use super::{blocking, peers};
 use crate::clock::Clock;
-use crate::node::Node;
 use crate::topics::Topics;
+use bytes::Bytes;
 use danube_catalog::Topic;
 use danube_catalog::change::ReleaseTopic;
 use danube_core::{Delivery, Epoch, Fault, NodeId, Offset, TopicId, TopicName};
 use danube_store::{Copied, ReadError, TopicLog};
 use danube_wire::peer::{Letter, LogPart, TAKE};
-use danube_wire::status::to_status;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::Status;
 
 /// Topics that move at a time.
 const MOVES_MAX: usize = 16;
@@ -33,8 +31,6 @@ const PART_BYTES: usize = 4 << 20;
 const LAST_BYTES: usize = 256 << 10;
 /// Parts that are sent while a topic is served: whoever writes faster than that is stopped for the rest.
 const PARTS_MAX: usize = 10_000;
-/// How long a part may take.
-const PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pauses before a move that failed is tried again: the first, and the longest.
 const AGAIN: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
 
@@ -44,7 +40,8 @@ pub(crate) struct Transfers {
     going: Mutex<BTreeSet<TopicId>>,
     /// Those of them that nobody may use any more.
     stopped: Mutex<BTreeSet<TopicId>>,
-    /// Those of which something has come.
+    /// Those of which something has come. Whoever forgets a log decides so under this lock, by the catalog of that moment, so
+    /// that he never hits a newer copy.
     coming: Mutex<HashMap<TopicId, TopicLog>>,
     places: Semaphore,
 }
@@ -85,6 +82,10 @@ pub(crate) fn send(topics: &Arc<Topics>, id: TopicId) {
             () = keep_sending(&topics, id) => {}
         }
         topics.transfers.going.lock().remove(&id);
+        // It may have been sent on again while this was about to end.
+        if !stopping.is_cancelled() && Going::of(&topics, id).is_some() {
+            send(&topics, id);
+        }
     });
 }
 
@@ -142,11 +143,11 @@ impl Going<'_> {
         let Going { topics, topic, to, .. } = self;
         let keeps = topic.delivery == Delivery::Reliable;
         let log = topics.store.topic(topic.id, topic.epoch);
-        let mut next = log.bounds().start;
+        let mut next = Offset(0);
         if keeps {
             topics.branch(topic.id).await?;
             self.part(true, Vec::new()).await?;
-            next = self.rest(&log, next, true).await?;
+            next = self.rest(&log, log.bounds().start, true).await?;
         }
         let Some(Going { to: now, .. }) = Going::of(topics, topic.id) else { return Ok(()) };
         if now != *to {
@@ -159,14 +160,9 @@ impl Going<'_> {
             self.rest(&log, next, false).await?;
             self.part(false, log.copy_state()).await?;
         }
-        let has_gone = self.release().await;
+        self.release().await;
         drop(stopped);
         topics.has_gone(topic.id);
-        if has_gone && keeps {
-            // Branches that were made until now share what is here.
-            topics.finish_branches_of(topic.id).await?;
-            topics.store.forget_topic(topic.id);
-        }
         Ok(())
     }
 
@@ -181,7 +177,7 @@ impl Going<'_> {
         let mut parts = 0;
         while next < log.bounds().next {
             let end = log.bounds().next;
-            let Copied { frames, next: after } = copy(log, next).await?;
+            let Copied { frames, next: after } = copy(log, next, PART_BYTES).await?;
             let len = frames.len();
             if len > 0 {
                 self.part(false, frames).await?;
@@ -197,47 +193,21 @@ impl Going<'_> {
 
     async fn part(&self, is_first: bool, frames: Vec<u8>) -> Result<(), Fault> {
         let Going { topics, topic, to, .. } = self;
-        let unknown = || Fault::retry(format!("nobody knows where broker {to} is"));
-        let brokers = topics.brokers.as_ref().ok_or_else(unknown)?;
-        let url = topics.meta.view().broker(*to).map(|broker| broker.at.broker.clone());
-        let url = url.ok_or_else(unknown)?;
         let epoch = topic.epoch.0.saturating_add(1);
         let part = LogPart { topic: topic.id.0, epoch, is_first, frames: frames.into() };
-        let sent = async {
-            let mut client = brokers.client(&url).await?;
-            let mut request = tonic::Request::new(part);
-            if let Some(key) = &topics.options.security.tokens {
-                let token = format!("Bearer {}", letters::token(key, Clock::wall()));
-                let token = token.parse().map_err(|_| Status::internal("a token is no text"))?;
-                request.metadata_mut().insert("authorization", token);
-            }
-            client.call::<LogPart, Letter>(TAKE, request).await
-        };
-        let late = |_| Fault::retry(format!("broker {to} takes too long for a part of the log"));
-        let sent = timeout(PART_TIMEOUT, sent).await.map_err(late)?;
-        let refused = |status: Status| {
-            Fault::retry(format!("broker {to} does not take the log: {}", status.message()))
-        };
-        sent.map(drop).map_err(refused)
+        peers::call(topics, *to, TAKE, part).await.map(|_: Letter| ())
     }
 
-    /// Gives the topic up; whether the other broker has it. Nobody may use it before that is known.
-    async fn release(&self) -> bool {
+    /// Gives the topic up. Nobody may use it before it is known whether the other broker has it.
+    async fn release(&self) {
         let Going { topics, name, topic, to } = self;
         let mut revisions = topics.meta.watch();
         loop {
             let release = ReleaseTopic { topic: topic.id, epoch: topic.epoch, to: Some(*to) };
-            let fault = match topics.meta.propose(release, Clock::wall()).await {
-                Ok(_) => return true,
-                Err(fault) => fault,
-            };
-            let view = topics.meta.view();
-            match view.topic_by_id(topic.id) {
-                Some((_, now)) if now.epoch > topic.epoch => {
-                    return now.owner != topics.meta.node();
-                }
-                Some((_, now)) if now.moving_to == Some(*to) => {}
-                _ => return false,
+            let Err(fault) = topics.meta.propose(release, Clock::wall()).await else { return };
+            let now = Going::of(topics, topic.id);
+            if now.is_none_or(|now| (now.topic.epoch, now.to) != (topic.epoch, *to)) {
+                return;
             }
             tracing::warn!(topic = %name, %fault, "a topic waits until more than half of the brokers that vote are there");
             let _ = timeout(AGAIN[0], revisions.changed()).await;
@@ -245,55 +215,88 @@ impl Going<'_> {
     }
 }
 
-async fn copy(log: &TopicLog, from: Offset) -> Result<Copied, Fault> {
+/// Reads about `bytes` of a log, for another one.
+pub(super) async fn copy(log: &TopicLog, from: Offset, bytes: usize) -> Result<Copied, Fault> {
     let (tell, told) = oneshot::channel();
-    log.copy(from, PART_BYTES, move |copied: Result<_, ReadError>| drop(tell.send(copied)));
+    log.copy(from, bytes, move |copied: Result<_, ReadError>| drop(tell.send(copied)));
     let copied = told.await.map_err(|_| Fault::retry("the log is closing"))?;
     Ok(copied?)
 }
 
-/// Takes what other brokers send of their topics.
-pub(crate) fn serve(topics: &Arc<Topics>) -> axum::Router {
-    let weak = Arc::downgrade(topics);
-    letters::route(TAKE, topics.options.security.tokens.clone(), move |part: LogPart| {
-        let topics = weak.upgrade();
-        async move {
-            let topics = topics.ok_or_else(|| Status::unavailable("the broker is stopping"))?;
-            let taken = take(&topics, part).await;
-            taken.map(|()| Letter::default()).map_err(|fault| to_status(&fault))
-        }
-    })
+/// Adds what was copied of another log.
+pub(super) async fn paste(log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
+    let log = log.clone();
+    blocking(move || log.take(&frames)).await?.map_err(|error| Fault::retry(error.to_string()))
 }
 
-async fn take(topics: &Arc<Topics>, part: LogPart) -> Result<(), Fault> {
-    let (id, epoch) = (TopicId(part.topic), Epoch(part.epoch));
-    let log = if part.is_first {
-        begin(topics, id, epoch).await?
-    } else {
-        let coming = topics.transfers.coming.lock().get(&id).cloned();
-        coming.ok_or_else(|| Fault::retry("it has restarted; begin anew"))?
-    };
-    // It waits for the disk.
-    let taken = tokio::task::spawn_blocking(move || log.take(&part.frames)).await;
-    let taken = taken.map_err(|error| Fault::internal(error.to_string()))?;
-    taken.map_err(|error| Fault::retry(error.to_string()))
+/// The first offset that is worth a copy: a topic that drops what is finished needs nothing below its cursors.
+pub(super) fn first_needed(topics: &Topics, log: &TopicLog) -> Offset {
+    let (view, start) = (topics.meta.view(), log.bounds().start);
+    let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
+    let cursors = topic.subscriptions.values().map(|it| log.subscription(it.id, it.start).cursor());
+    let drops = topics.settings(&view, name, topic).retention(true).drop_finished;
+    cursors.min().filter(|_| drops).map_or(start, |cursor| cursor.max(start))
 }
 
-/// The empty log of a topic that comes.
-async fn begin(topics: &Arc<Topics>, id: TopicId, epoch: Epoch) -> Result<TopicLog, Fault> {
-    // Who sends may have slept since the topic was his.
-    topics.meta.catch_up().await?;
+/// Takes what another broker sends of its topic.
+pub(super) async fn take(topics: &Topics, part: LogPart) -> Result<(), Fault> {
+    let (id, node) = (TopicId(part.topic), topics.meta.node());
+    if part.is_first {
+        // Who sends may have slept since the topic was his.
+        topics.meta.catch_up().await?;
+        let comes = |topic: &Topic| {
+            topic.moving_to == Some(node) && topic.epoch.0.saturating_add(1) == part.epoch
+        };
+        return begin(topics, id, comes).map(drop);
+    }
+    let coming = topics.transfers.coming.lock().get(&id).cloned();
     let view = topics.meta.view();
-    let node: &Node = topics;
-    let coming = view.topic_by_id(id).filter(|(_, topic)| {
-        topic.moving_to == Some(node.meta.node()) && topic.epoch.0.saturating_add(1) == epoch.0
-    });
-    let Some((name, topic)) = coming else {
+    // During a failover the log that comes is the copy from the store.
+    let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
+    let (Some(log), Some((_, topic))) = (coming, topic) else {
+        return Err(Fault::retry("it has restarted, or the move was called off; begin anew"));
+    };
+    paste(&log, part.frames).await?;
+    // The sender is about to forget the topic, and this machine may be lost right after that.
+    if topic.persistence().needs_store() { topics.shipped().await } else { Ok(()) }
+}
+
+/// The empty log of a topic that `comes` here, in the epoch that begins with this broker.
+pub(super) fn begin(
+    topics: &Topics,
+    id: TopicId,
+    comes: impl Fn(&Topic) -> bool,
+) -> Result<TopicLog, Fault> {
+    let mut coming = topics.transfers.coming.lock();
+    let view = topics.meta.view();
+    let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| comes(topic)) else {
         return Err(Fault::retry(format!("topic number {id} is not to come here")));
     };
+    if view.tail(topics.meta.node(), id).is_some() {
+        return Err(Fault::retry(format!("it still recovers what its disk has of `{name}`")));
+    }
     topics.store.forget_topic(id);
-    let log = topics.store.topic(id, epoch);
-    log.set_persistence(topics.settings(&view, name, topic).persistence.value);
-    topics.transfers.coming.lock().insert(id, log.clone());
+    let log = topics.store.topic(id, Epoch(topic.epoch.0.saturating_add(1)));
+    coming.insert(id, log.clone());
     Ok(log)
+}
+
+/// Forgets what the log has of a topic that is another broker's, unless it is on its way here or has a tail to recover.
+pub(crate) async fn forget_foreign(topics: &Topics, id: TopicId) -> Result<(), Fault> {
+    if !topics.store.has(id) {
+        return Ok(());
+    }
+    // Branches that were made until now share what is here.
+    topics.finish_branches_of(id).await?;
+    let mut coming = topics.transfers.coming.lock();
+    let (view, node) = (topics.meta.view(), topics.meta.node());
+    let is_foreign = view.topic_by_id(id).is_some_and(|(_, topic)| {
+        let heir = topic.failover.map(|failover| failover.heir);
+        ![Some(topic.owner), topic.moving_to, heir].contains(&Some(node))
+    });
+    if is_foreign && view.tail(node, id).is_none() {
+        coming.remove(&id);
+        topics.store.forget_topic(id);
+    }
+    Ok(())
 }

@@ -6,56 +6,61 @@
 //! Law: nobody is given up before a new leader has had time to hear of him.
 
 use crate::clock::Clock;
-use crate::context::Context;
-use danube_catalog::BrokerAddresses;
-use danube_catalog::change::{LEVEL, LOSE_TOPICS_MAX, LoseBroker, Outcome, RegisterBroker};
-use danube_core::{Fault, NodeId};
-use danube_meta::Member;
-use std::sync::Arc;
+use crate::topics::Topics;
+use danube_catalog::Catalog;
+use danube_catalog::change::{LEVEL, LoseBroker, RegisterBroker};
+use danube_core::Fault;
+use danube_meta::{Member, Meta};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// How often somebody looks.
-const LOOK: Duration = Duration::from_millis(250);
+const LOOK: Duration = Duration::from_millis(100);
 /// A broker that was not heard of for so long is away.
 const SILENT_MS: u64 = 5_000;
 /// The same where so many connections in a row were refused.
 const REFUSED_MS: u64 = 300;
 const REFUSED: u32 = 3;
 
-/// Watches for as long as there is a broker, if it is one of a cluster.
-pub(crate) fn start(context: &Arc<Context>) {
-    if context.brokers.is_none() {
-        return;
-    }
-    let context = Arc::downgrade(context);
-    tokio::spawn(async move {
-        let mut looks = interval(LOOK);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            looks.tick().await;
-            let Some(context) = context.upgrade() else { return };
-            if let Err(fault) = look(&context).await {
-                tracing::debug!(%fault, "who is away is not known at the moment");
-            }
+/// Watches; never ends.
+pub(super) async fn run(topics: Arc<Topics>) {
+    let mut looks = interval(LOOK);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut settled = Weak::new();
+    loop {
+        looks.tick().await;
+        if let Err(fault) = look(&topics.meta, &mut settled).await {
+            tracing::debug!(%fault, "who is away is not known at the moment");
         }
-    });
+    }
 }
 
-async fn look(context: &Context) -> Result<(), Fault> {
-    let (node, view) = (context.meta.node(), context.meta.view());
-    if let Some(me) = view.broker(node).filter(|me| me.away_since.is_some()) {
+/// `settled` is the last catalog in which no topic lacked an heir: to find that out, all of them are looked at.
+async fn look(meta: &Meta, settled: &mut Weak<Catalog>) -> Result<(), Fault> {
+    let view = meta.view();
+    if view.broker(meta.node()).is_some_and(|me| me.away_since.is_some()) {
         tracing::warn!("the others had given this broker up; it is back");
-        return back(context, me.at.clone()).await;
+        return back(meta).await;
     }
-    let Some(members) = context.meta.led_members().await? else { return Ok(()) };
-    for (broker, known) in view.brokers().filter(|(broker, _)| *broker != node) {
-        let member = members.iter().find(|member| member.node == broker);
-        if member.is_none_or(|member| !is_away(member)) || known.away_since.is_some() {
-            continue;
+    let Some(members) = meta.led_members().await? else { return Ok(()) };
+    let is_settled = settled.ptr_eq(&Arc::downgrade(&view));
+    for broker in members.iter().filter(|member| is_away(member)).map(|member| member.node) {
+        match view.broker(broker).map(|known| known.away_since) {
+            Some(None) => {
+                tracing::warn!(%broker, "nothing is heard of a broker; others serve what they can of its topics");
+            }
+            Some(Some(_)) if !is_settled && view.has_orphans(broker) => {}
+            _ => continue,
         }
-        tracing::warn!(%broker, "nothing is heard of a broker; others serve what they can of its topics");
-        lose(context, broker).await?;
+        meta.propose(LoseBroker { broker }, Clock::wall()).await?;
+    }
+    // A new leader has not given up yet whom the one before had.
+    let is_doubted = |member: &Member| {
+        !is_away(member) && view.broker(member.node).is_some_and(|it| it.away_since.is_some())
+    };
+    if !members.iter().any(is_doubted) {
+        *settled = Arc::downgrade(&view);
     }
     Ok(())
 }
@@ -64,24 +69,16 @@ fn is_away(member: &Member) -> bool {
     member.silent_ms >= SILENT_MS || (member.refused >= REFUSED && member.silent_ms >= REFUSED_MS)
 }
 
-async fn lose(context: &Context, broker: NodeId) -> Result<(), Fault> {
-    loop {
-        let lost = context.meta.propose(LoseBroker { broker }, Clock::wall()).await?;
-        match lost {
-            Outcome::BrokerChanged { moved } if moved as usize >= LOSE_TOPICS_MAX => {}
-            _ => return Ok(()),
-        }
-    }
-}
-
-async fn back(context: &Context, at: BrokerAddresses) -> Result<(), Fault> {
-    let register = RegisterBroker { at, level: LEVEL, drained: false };
-    context.meta.propose(register, Clock::wall()).await.map(drop)
+/// Says that this broker is there, which calls off the failovers of its topics. One that is alone says nothing.
+pub(crate) async fn back(meta: &Meta) -> Result<(), Fault> {
+    let Some(at) = meta.view().broker(meta.node()).map(|me| me.at.clone()) else { return Ok(()) };
+    meta.propose(RegisterBroker { at, level: LEVEL, drained: false }, Clock::wall()).await.map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use danube_core::NodeId;
 
     #[test]
     fn a_process_that_has_ended_is_away_sooner_than_a_machine_that_is_silent() {

@@ -9,8 +9,8 @@ use danube_catalog::security::Target;
 use danube_catalog::{Catalog, is_audit_topic};
 use danube_core::name::{PrincipalName, RoleName};
 use danube_core::{
-    ConsumerId, Fault, FaultKind, NamespaceName, ProducerId, SchemaId, SubjectName, TopicId,
-    TopicName,
+    ConsumerId, Fault, FaultKind, NamespaceName, ProducerId, SchemaId, SubjectName,
+    SubscriptionName, TopicId, TopicName,
 };
 use danube_wire::proto::danube::health_check_request::ClientType;
 use danube_wire::proto::{control, danube, danube_admin as admin, danube_schema as schema, stream};
@@ -99,6 +99,11 @@ pub(crate) trait Names {
     fn besides(&self) -> Result<Option<(Permission, TopicName)>, Fault> {
         Ok(None)
     }
+
+    /// The topic whose owner answers it, where that is not the one that it is about.
+    fn answered_at(&self, _: &Catalog) -> Option<TopicName> {
+        None
+    }
 }
 
 fn topic(name: &str) -> Result<About, Fault> {
@@ -139,9 +144,32 @@ fn on(
     name.map(|name| Ok((permission, TopicName::parse(name)?))).transpose()
 }
 
-/// For each kind of request what it is about; after `and`, what it needs on another topic.
+/// The dead letters that a replay reads.
+fn letters(it: &control::ReplayDeadLettersRequest, view: &Catalog) -> Option<TopicName> {
+    letters_named(view, &it.name, it.subscription.as_deref(), it.dead_letter_topic.as_deref())
+}
+
+fn official_letters(it: &admin::ReplayDlqRequest, view: &Catalog) -> Option<TopicName> {
+    letters_named(view, &it.topic, Some(&it.subscription), it.dlq_topic.as_deref())
+}
+
+fn letters_named(
+    view: &Catalog,
+    topic: &str,
+    subscription: Option<&str>,
+    given: Option<&str>,
+) -> Option<TopicName> {
+    let subscription = subscription.and_then(|name| SubscriptionName::parse(name).ok());
+    match given {
+        Some(given) => TopicName::parse(given).ok(),
+        None => Some(view.letters_of(&TopicName::parse(topic).ok()?, subscription.as_ref())),
+    }
+}
+
+/// For each kind of request what it is about; after `and`, what it needs on another topic; after `at`, whose owner
+/// answers it.
 macro_rules! names {
-    ($($request:ty: |$self:ident, $view:pat_param| $about:expr $(, and $besides:expr)?;)+) => {$(
+    ($($request:ty: |$self:ident, $view:pat_param| $about:expr $(, and $besides:expr $(=> at $at:path)?)?;)+) => {$(
         impl Names for $request {
             fn about(&self, $view: &Catalog) -> Result<About, Fault> {
                 let $self = self;
@@ -152,6 +180,11 @@ macro_rules! names {
                     let $self = self;
                     $besides
                 }
+                $(
+                    fn answered_at(&self, view: &Catalog) -> Option<TopicName> {
+                        $at(self, view)
+                    }
+                )?
             )?
         }
     )+};
@@ -225,7 +258,7 @@ names! {
     admin::ReplayDlqRequest: |it, _| topic(&it.topic), and on(
         ManageTopic,
         it.dlq_topic.as_deref(),
-    );
+    ) => at official_letters;
 
     admin::CreateRoleRequest: |it, _| {
         let role = rights::role(it.role.as_ref())?;
@@ -255,7 +288,7 @@ names! {
     control::ReplayDeadLettersRequest: |it, _| topic(&it.name), and on(
         Produce,
         it.to.as_deref(),
-    );
+    ) => at letters;
     control::ExplainTopicRequest: |it, _| topic(&it.name);
     control::ConfigureTopicRequest: |it, _| topic(&it.topic), and on(
         Produce,
@@ -289,7 +322,8 @@ cluster! {
     control::ListDocumentsRequest, control::ApplyManifestRequest, control::ExportManifestRequest,
     control::ListDriftRequest, control::ListConnectionsRequest, control::ListTemplatesRequest,
     control::DescribeStorageRequest, control::DeleteTemplateRequest,
-    control::WhoAmIRequest, control::CheckAccessRequest,
+    control::WhoAmIRequest, control::CheckAccessRequest, control::DescribeClusterRequest,
+    control::ForceMoveRequest, control::FinalizeUpgradeRequest,
 }
 
 /// The topics of a namespace, or of all: the answer has those that its caller may look up.

@@ -225,7 +225,7 @@ fn ended(entry: AuditEntry, fault: Option<&Fault>) -> AuditEntry {
 /// The topic that a request is about, if it names one.
 pub(crate) fn topic_of(request: &impl Names, view: &Catalog) -> Option<TopicName> {
     match request.about(view) {
-        Ok(About::Topic(name)) => Some(name),
+        Ok(About::Topic(name)) => request.answered_at(view).or(Some(name)),
         _ => None,
     }
 }

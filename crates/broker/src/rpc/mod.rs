@@ -81,7 +81,13 @@ impl ConsumerService for Rpc {
 }
 
 impl Discovery for Rpc {
-    attributed!("Discovery", topic_lookup, topic_lookup::call, proto::TopicLookupRequest => proto::TopicLookupResponse);
+    method!(topic_lookup, proto::TopicLookupRequest => proto::TopicLookupResponse, |this, request| {
+        let answer = admitted!(this, "Discovery", topic_lookup, request, |admitted| {
+            let caller = Caller::of(&request, admitted.who.clone());
+            topic_lookup::call(&this.context, caller, request.into_inner())
+        });
+        Box::pin(async move { Ok(topic_lookup::with_brokers(&this.context, answer.await?)) })
+    });
     unary!("Discovery", topic_partitions, topic_partitions::call, proto::TopicLookupRequest => proto::TopicPartitionsResponse);
 }
 

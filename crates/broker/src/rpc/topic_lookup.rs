@@ -5,10 +5,14 @@ use crate::cluster::gateway::Place;
 use crate::context::Context;
 use crate::guard::Caller;
 use danube_core::{Fault, TopicName};
+use danube_wire::peer::BROKERS;
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::topic_lookup_response::LookupType;
 use std::sync::Arc;
+use tonic::Response;
 
+/// Brokers that an answer names.
+const NAMED_MAX: usize = 8;
 /// What a call of those who ask is for.
 const PATH: &str = "/danube.stream.v1.Stream/Session";
 
@@ -43,4 +47,14 @@ pub(super) async fn call(
         Place::There(_, url) => Ok(answer(LookupType::Redirect, url)),
         Place::Nowhere(why) => Err(Fault::retry(format!("topic `{topic}` is not served: {why}"))),
     }
+}
+
+/// Names the brokers of the cluster beside an answer, so that a native client has somebody to ask when this one is gone.
+pub(super) fn with_brokers<T>(context: &Context, mut answer: Response<T>) -> Response<T> {
+    let view = context.meta.view();
+    let urls: Vec<&str> = view.brokers().take(NAMED_MAX).map(|(_, it)| &*it.at.broker).collect();
+    if let (false, Ok(urls)) = (urls.is_empty(), urls.join(",").parse()) {
+        answer.metadata_mut().insert(BROKERS, urls);
+    }
+    answer
 }

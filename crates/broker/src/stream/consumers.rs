@@ -6,6 +6,7 @@
 //! Law: an ack counts for the delivery that it names, and is answered once a restart would know of it.
 
 use super::outbox::{Outbox, SettleAnswer};
+use crate::clock::Clock;
 use crate::context::Context;
 use crate::guard::Pass;
 use crate::rpc::attach;
@@ -15,6 +16,7 @@ use crate::topic::{
 };
 use crate::topics::{Rest, Topics};
 use danube_catalog::access::Permission;
+use danube_catalog::change::CreateSubscription;
 use danube_core::delivery::AttemptId;
 use danube_core::name::ConsumerName;
 use danube_core::{
@@ -24,6 +26,7 @@ use danube_core::{
 use danube_wire::convert;
 use danube_wire::limit::cut_reason;
 use danube_wire::proto::stream as proto;
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::task::Waker;
@@ -103,6 +106,15 @@ pub(super) async fn join(
     pass.allow(context, Permission::Consume, &name)?;
     let view = context.meta.view();
     let keeps = view.topic(&name).is_none_or(|topic| topic.delivery == Delivery::Reliable);
+    let is_elsewhere = view.topic(&name).is_some_and(|topic| topic.owner != context.meta.node());
+    if keeps && is_elsewhere && start == Some(Position::Earliest) {
+        // The client will join it there by name, and its owner cannot know that it is newer than the pattern.
+        let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
+        let create =
+            CreateSubscription { topic: name.clone(), subscription, kind, starts: BTreeMap::new() };
+        // Another consumer may have been first.
+        let _ = context.meta.propose(create, Clock::wall()).await;
+    }
     let start = match start.or(*wanted) {
         None => None,
         Some(Position::Latest) if !keeps => None,

@@ -12,9 +12,10 @@ use super::{TopicHandle, TopicIdentity};
 use crate::node::Node;
 use bytes::{BufMut, Bytes};
 use danube_core::name::ProducerName;
-use danube_core::{Fault, Offset, ProducerId};
+use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
 use danube_store::{AppendError, Appended, Appends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -80,6 +81,38 @@ impl TopicHandle {
             Message::Publish(batch) => batch,
             _ => unreachable!("it comes back as it was sent"),
         })
+    }
+
+    /// Appends what a broker has made of messages that were let in before, so that no limit of the topic holds it up. It is
+    /// synced in any mode: its sender forgets it next.
+    pub(crate) async fn append_copies(&self, records: Vec<Bytes>) -> Result<(), Fault> {
+        let topic = &self.0.topic;
+        let keeps_nothing = || Fault::precondition(format!("topic `{}` keeps nothing", topic.name));
+        let log = self.0.log.as_ref().ok_or_else(keeps_nothing)?;
+        self.0.home.storage.check(topic.persistence())?;
+        let (held, handle, began) = (self.hold()?, self.clone(), self.0.home.clock.elapsed());
+        let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
+        let (reply, answer) = oneshot::channel();
+        log.append(records, WalSyncMode::FsyncBatch, move |result| {
+            let _ = reply.send(handle.copied(result, count, len, began));
+            drop(held);
+        });
+        self.answered(async { Ok(()) }, answer).await
+    }
+
+    /// Counts copies that the log has answered, and has the topic offer them.
+    pub(super) fn copied(
+        &self,
+        result: Result<Appended, AppendError>,
+        count: usize,
+        len: usize,
+        began: Duration,
+    ) -> Result<(), Fault> {
+        result.map_err(|error| append_fault(&self.0.topic, &error))?;
+        self.metrics().stored(count, len, self.0.home.clock.elapsed().saturating_sub(began));
+        self.metrics().appended(count, len);
+        self.log_grew();
+        Ok(())
     }
 
     /// Keeps the topic's life from ending while another topic writes to its log.

@@ -5,6 +5,7 @@
 use super::{TopicHandle, VolatileOffsets};
 use crate::schema::Schemas;
 use danube_core::{Fault, TopicId, TopicName};
+use danube_wire::peer::Copies;
 use futures::future::BoxFuture;
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
@@ -16,6 +17,9 @@ pub(crate) trait Route: Send + Sync {
 
     /// A topic whose messages go into this broker's log; without waiting.
     fn neighbour(&self, name: &TopicName) -> Result<TopicHandle, Fault>;
+
+    /// Publishes to a topic, whichever broker serves it.
+    fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
 
     /// The offsets of a topic that keeps nothing; the same ones when it is loaded again.
     fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets;

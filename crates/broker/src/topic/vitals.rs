@@ -122,7 +122,9 @@ impl Measured {
         producers: u64,
         sums: &Sums,
     ) {
-        let rate = |count: u64| count.saturating_mul(1_000_000) / span_ms.max(1);
+        // So many offsets at once were left out after a failover, and are no messages.
+        let rate =
+            |count: u64| u32::try_from(count).map_or(0, u64::from) * 1_000_000 / span_ms.max(1);
         let published_rate = rate(published.saturating_sub(self.published));
         // Another subscription changes what counts as finished without anything being finished.
         let finished_rate = match sums.subscriptions == self.subscriptions {

@@ -13,7 +13,7 @@ pub(super) const OUTCOMES: &[&str] = &["accepted", "accepted without any message
 
 /// More offsets than a topic uses between two lost logs. 8,191 times as many are still whole numbers
 /// for every client.
-const OFFSETS: u64 = 1 << 40;
+pub(super) const OFFSETS: u64 = 1 << 40;
 const LOSSES_MAX: u64 = 8_191;
 /// More topics, schemas, or subscriptions of a topic than were made since a catalog was copied: the log
 /// knows them by numbers that such a catalog would give again.
@@ -63,6 +63,8 @@ impl AcceptLog {
         let names: Vec<TopicName> = catalog.topics().filter_map(reliable).collect();
         for name in names {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
+            // Failovers leave offsets out as well.
+            let first = first.max(topic.first_offset.plus(OFFSETS));
             topic.first_offset = first;
             let next = &mut topic.next_subscription.0;
             *next = next.saturating_add(NUMBERS);

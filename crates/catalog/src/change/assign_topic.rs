@@ -14,6 +14,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "stays",
     "unknown topic: not_found",
     "assigned meanwhile: retry",
+    "fails over: retry",
 ];
 
 /// Gives a topic to a broker: when its owner has released it, or at once where that serves it no
@@ -43,6 +44,12 @@ pub struct AssignTopic {
 impl AssignTopic {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
         let (name, topic) = at_epoch(catalog, self.topic, self.epoch)?;
+        if let Some(failover) = topic.failover {
+            return Err(Fault::retry(format!(
+                "topic `{name}` cannot be assigned: broker {} is taking it over; try again after that",
+                failover.heir
+            )));
+        }
         if self.is_free {
             catalog.give(&name, self.to);
         } else {

@@ -3,6 +3,7 @@
 use super::set_broker_state::unknown;
 use super::{Outcome, Stamp};
 use crate::Catalog;
+use crate::failover::fails_over;
 use danube_core::fault::Fault;
 use danube_core::ids::NodeId;
 use danube_core::name::TopicName;
@@ -15,7 +16,8 @@ pub(super) const OUTCOMES: &[&str] = &["away", "unknown broker: not_found"];
 pub const LOSE_TOPICS_MAX: usize = 1_024;
 
 /// Says that nothing is heard of a broker. Topics that keep nothing go to others at once, up to [`LOSE_TOPICS_MAX`] of
-/// them; proposed again, it has the next ones go. The others wait for its disk.
+/// them; proposed again, it has the next ones go. Those in shared storage get an heir, or another one if theirs is
+/// away too. The others wait for its disk.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -44,9 +46,11 @@ impl LoseBroker {
             catalog.give(&name, heir);
             moved += 1;
         }
+        let plan = catalog.plan_failover(self.broker, false, fails_over);
+        moved += catalog.fail_over(self.broker, &plan);
         // What was on its way there stays where it is.
         let coming = catalog.topics().filter(|(_, it)| it.moving_to == Some(self.broker));
-        let coming: Vec<_> = coming.take(LOSE_TOPICS_MAX).map(|(name, _)| name.clone()).collect();
+        let coming: Vec<_> = coming.map(|(name, _)| name.clone()).collect();
         for name in coming {
             catalog.topic_mut(&name).into_iter().for_each(|topic| topic.moving_to = None);
             moved += 1;

@@ -33,6 +33,9 @@ mod delete_subscription;
 mod delete_template;
 mod delete_topic;
 mod expire_topics;
+mod finalize_upgrade;
+mod force_move;
+mod forget_tails;
 mod lose_broker;
 mod open_log;
 mod register_broker;
@@ -49,6 +52,7 @@ mod set_namespace_policies;
 mod set_template;
 mod set_validation_policy;
 mod start_incarnation;
+mod take_over;
 #[cfg(test)]
 mod tests;
 
@@ -76,6 +80,9 @@ pub use delete_subscription::DeleteSubscription;
 pub use delete_template::DeleteTemplate;
 pub use delete_topic::DeleteTopic;
 pub use expire_topics::{EXPIRE_TOPICS_MAX, ExpireTopics, UnusedPartition, UnusedTopic};
+pub use finalize_upgrade::FinalizeUpgrade;
+pub use force_move::ForceMove;
+pub use forget_tails::ForgetTails;
 pub use lose_broker::{LOSE_TOPICS_MAX, LoseBroker};
 pub use open_log::OpenLog;
 pub use register_broker::RegisterBroker;
@@ -92,6 +99,7 @@ pub use set_namespace_policies::SetNamespacePolicies;
 pub use set_template::SetTemplate;
 pub use set_validation_policy::SetValidationPolicy;
 pub use start_incarnation::StartIncarnation;
+pub use take_over::{CopiedTopic, TakeOver};
 
 use crate::{AUDIT_TOPIC, Catalog, ObjectKey, Promise, too_new};
 use danube_core::fault::Fault;
@@ -270,6 +278,14 @@ pub enum Change {
     LoseBroker(LoseBroker),
     /// Forgets a broker. Level 11.
     RemoveBroker(RemoveBroker),
+    /// Completes the failover of topics. Level 11.
+    TakeOver(TakeOver),
+    /// Says that a broker has nothing left of topics that failed over. Level 11.
+    ForgetTails(ForgetTails),
+    /// Has topics go on without the disk of a broker. Level 11.
+    ForceMove(ForceMove),
+    /// Raises the format level of a cluster. Level 11.
+    FinalizeUpgrade(FinalizeUpgrade),
 }
 
 impl Change {
@@ -343,6 +359,10 @@ impl Change {
             | Change::RegisterBroker(_)
             | Change::SetBrokerState(_)
             | Change::LoseBroker(_)
+            | Change::TakeOver(_)
+            | Change::ForgetTails(_)
+            | Change::ForceMove(_)
+            | Change::FinalizeUpgrade(_)
             | Change::RemoveBroker(_) => 11,
         }
     }
@@ -390,6 +410,10 @@ impl Change {
             Change::SetBrokerState(_) => set_broker_state::OUTCOMES,
             Change::LoseBroker(_) => lose_broker::OUTCOMES,
             Change::RemoveBroker(_) => remove_broker::OUTCOMES,
+            Change::FinalizeUpgrade(_) => finalize_upgrade::OUTCOMES,
+            Change::ForceMove(_) => force_move::OUTCOMES,
+            Change::ForgetTails(_) => forget_tails::OUTCOMES,
+            Change::TakeOver(_) => take_over::OUTCOMES,
         }
     }
 
@@ -444,7 +468,11 @@ impl Change {
             | Change::ReleaseTopic(_)
             | Change::ExpireTopics(_)
             | Change::RegisterBroker(_)
+            | Change::TakeOver(_)
+            | Change::ForgetTails(_)
+            | Change::FinalizeUpgrade(_)
             | Change::LoseBroker(_) => None,
+            Change::ForceMove(change) => Some(ObjectKey::Broker(change.broker)),
             Change::SetBrokerState(change) => Some(ObjectKey::Broker(change.broker)),
             Change::RemoveBroker(change) => Some(ObjectKey::Broker(change.broker)),
             Change::ConfigureStorage(_) | Change::ConfigureWriteBuffer(_) => {
@@ -497,6 +525,10 @@ impl Change {
             Change::SetBrokerState(change) => change.apply(catalog, stamp),
             Change::LoseBroker(change) => change.apply(catalog, stamp),
             Change::RemoveBroker(change) => change.apply(catalog, stamp),
+            Change::FinalizeUpgrade(change) => change.apply(catalog, stamp),
+            Change::ForceMove(change) => change.apply(catalog, stamp),
+            Change::ForgetTails(change) => change.apply(catalog, stamp),
+            Change::TakeOver(change) => change.apply(catalog, stamp),
         }
     }
 }
@@ -556,6 +588,10 @@ change_from!(
     RegisterBroker,
     SetBrokerState,
     LoseBroker,
+    TakeOver,
+    ForgetTails,
+    ForceMove,
+    FinalizeUpgrade,
     RemoveBroker
 );
 

@@ -2,16 +2,18 @@
 
 use super::{Outcome, Stamp};
 use crate::broker::check_text;
-use crate::{Broker, BrokerAddresses, BrokerState, Catalog};
+use crate::{Broker, BrokerAddresses, BrokerState, Catalog, Map};
 use danube_core::fault::Fault;
 use danube_core::ids::Incarnation;
 use serde::{Deserialize, Serialize};
 
 /// Every way this change can end.
-pub(super) const OUTCOMES: &[&str] = &["registered", "is back", "too long: invalid"];
+pub(super) const OUTCOMES: &[&str] =
+    &["registered", "is back", "too long: invalid", "too old: precondition"];
 
 /// Says where the proposing broker is, and that it is there; each start of a broker begins with it. One that the cluster
-/// does not know yet gets topics from then on, or waits until somebody activates it.
+/// does not know yet gets topics from then on, or waits until somebody activates it. One that was away keeps the topics
+/// that nobody has taken over yet. The first one gives the cluster its format level.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, BrokerAddresses, change::*};
@@ -43,6 +45,17 @@ impl RegisterBroker {
             check_text("an address of a broker", text)?;
         }
         let (at, level) = (self.at.clone(), self.level);
+        if level < catalog.level {
+            return Err(Fault::precondition(format!(
+                "this version of danube knows format level {level}, and its cluster is at level {}; start the version \
+                 that the other brokers run",
+                catalog.level
+            )));
+        }
+        if catalog.brokers.is_empty() {
+            catalog.level = level;
+        }
+        catalog.call_off_failovers(stamp.node);
         let known = catalog.brokers.get(&stamp.node).cloned();
         let broker = match known {
             Some(known) => Broker { at, level, away_since: None, ..known },
@@ -53,6 +66,8 @@ impl RegisterBroker {
                 reason: if self.drained { "it has just joined".to_owned() } else { String::new() },
                 away_since: None,
                 log_opened: Incarnation(0),
+                failovers: 0,
+                tails: Map::new_sync(),
             },
         };
         catalog.brokers.insert_mut(stamp.node, broker);

@@ -35,9 +35,15 @@ impl RemoveBroker {
         }
         let owned = catalog.topics_owned(broker);
         if owned > 0 {
+            let advice = match catalog.broker(broker).and_then(|known| known.away_since) {
+                Some(_) => {
+                    "bring it back, or go on without it: danube ctl topics force-move --accept-loss"
+                }
+                None => "move them away first: danube ctl brokers unload",
+            };
             return Err(Fault::precondition(format!(
                 "broker {broker} cannot be removed: it has {owned} topics, and its disk may have the only copy of \
-                 them; move them away first: danube ctl brokers unload --broker-id {broker}"
+                 them; {advice} --broker-id {broker}"
             )));
         }
         catalog.brokers.remove_mut(&broker);

@@ -1,6 +1,8 @@
 //! Tests of the changes: every outcome, the stored form, and laws over random histories.
 
 mod brokers;
+mod failover;
+mod failover_model;
 mod histories;
 mod operations;
 mod securing;
@@ -151,7 +153,10 @@ fn unsubscribe(name: &str) -> DeleteSubscription {
 fn after(changes: Vec<Change>) -> Catalog {
     let mut catalog = Catalog::default();
     for change in changes {
-        catalog.apply(&Command::new(change, WallMs(1))).expect("the set-up is taken");
+        let node = brokers::proposer(&change);
+        catalog
+            .apply(&Command::new(change, WallMs(1)).from_node(node))
+            .expect("the set-up is taken");
     }
     catalog
 }
@@ -845,9 +850,9 @@ fn a_name_that_older_versions_cannot_read_needs_level_6() {
 #[test]
 fn a_command_that_cannot_be_read_says_what_is_needed() {
     let refusal = |stored: Value| Command::decode(&stored).expect_err("unreadable").message;
-    expect!["catalog command of level 4 cannot be read by this version of danube, which knows level 11: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`; it is damaged or a version of the same level differs"]
+    expect!["catalog command of level 4 cannot be read by this version of danube, which knows level 11: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`; it is damaged or a version of the same level differs"]
         .assert_eq(&refusal(serde_json::json!({"level": 4, "change": {"fly": {}}})));
-    expect!["catalog command of level 1 cannot be read by this version of danube, which knows level 11: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`; it is damaged or a version of the same level differs"]
+    expect!["catalog command of level 1 cannot be read by this version of danube, which knows level 11: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`; it is damaged or a version of the same level differs"]
         .assert_eq(&refusal(
             serde_json::json!({"level": 1, "stamp": {"at": 1}, "change": {"fly": {}}}),
         ));

@@ -172,7 +172,7 @@ async fn last(
     part: &Partition,
     end: u64,
 ) -> Result<(VecDeque<Row>, Option<String>), Problem> {
-    let end = end.min(part.next_offset);
+    let end = part.before_gap(end.min(part.next_offset));
     let (mut from, mut rows, mut first) = (end.saturating_sub(COUNT), VecDeque::new(), None);
     from = from.max(part.start_offset);
     // An answer may be full before it has them all.
@@ -395,7 +395,12 @@ mod tests {
         let rows = merge(parts());
         let order: Vec<u64> = rows.iter().map(|row| row.offset).collect();
         assert_eq!(order, [9, 5, 4, 8]);
-        let part = |name: &str| Partition { name: name.into(), start_offset: 0, next_offset: 10 };
+        let part = |name: &str| Partition {
+            name: name.into(),
+            start_offset: 0,
+            gaps: Vec::new(),
+            next_offset: 10,
+        };
         assert_eq!(left(&rows[..2], &part("/n/t-part-0"), 10), 9);
         assert_eq!(left(&rows[..2], &part("/n/t-part-1"), 6), 5);
         assert_eq!(left(&rows[..2], &part("/n/t-part-2"), 7), 7, "none of it was shown yet");

@@ -6,6 +6,7 @@ mod access;
 pub(crate) mod apply;
 mod broker;
 mod charts;
+mod cluster;
 mod create;
 mod dead_letters;
 mod messages;
@@ -63,6 +64,7 @@ pub(crate) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
         ["namespaces", name] => namespaces::one(shared, name).await,
         ["access"] => access::show(shared, request).await,
         ["broker"] => broker::show(shared).await,
+        ["cluster"] => cluster::show(shared).await,
         ["apply"] => Ok(apply::form(shared, "")),
         ["operations"] => Ok(operations::list()),
         ["operations", verb] => operations::one(shared, request, "", verb),

@@ -53,7 +53,7 @@ pub(super) async fn describe(shared: &Shared, name: &str) -> Result<Answer<Topic
 
 /// Rates and messages, where the broker's overview has the topic.
 fn now(data: &Topic, charts: &Markup, figures: &Figures, letters: u64) -> Markup {
-    let kept: u64 = data.partitions.iter().map(|part| part.next_offset - part.start_offset).sum();
+    let kept: u64 = data.partitions.iter().map(|part| part.messages()).sum();
     html! {
         p.lead {
             @match &data.intent {

@@ -491,10 +491,12 @@ fn help_of_ctl() {
                                      it goes on where it was
               discard                Discard one dead letter
               purge                  Remove the messages of a topic, all or up to a place
+              force-move             Have topics of a broker that is away go on elsewhere, without the messages
+                                     that only its disk has
               why                    Print why a subscription does not move, of one topic or of all that a
                                      pattern names
-              unload                 Let a broker put a topic out of its memory; its clients come back by
-                                     themselves
+              unload                 Let a broker put a topic out of its memory, in a cluster by moving it; its
+                                     clients come back by themselves
               configure-schema       Set the schema subject of a topic and what becomes of messages that do not
                                      fit
               set-validation-policy  Set what becomes of messages that do not fit the topic's schema; the

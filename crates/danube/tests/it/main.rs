@@ -7,6 +7,7 @@ mod bad_input;
 mod bench;
 mod cases;
 mod cli;
+mod cluster;
 mod comforts;
 mod config;
 mod connections;

@@ -1,6 +1,7 @@
 //! `brokers balance`.
 
 use crate::channel::{self, call};
+use crate::cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
@@ -9,6 +10,7 @@ use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ClusterBalanceRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
+use tonic::Code;
 
 /// Show how evenly topics are spread over the brokers
 #[derive(Debug, clap::Args)]
@@ -52,7 +54,11 @@ impl Operation for Balance {
     async fn run(self, session: &Session) -> Result<Spread, OpError> {
         let mut brokers = session.brokers().await?;
         let told = call(brokers.get_cluster_balance(ClusterBalanceRequest {})).await;
-        let told = told.map_err(|status| channel::error("no balance can be shown", &status))?;
+        let told = match told {
+            Ok(told) => told,
+            Err(status) if status.code() == Code::Unimplemented => return alone(session).await,
+            Err(status) => return Err(channel::error("no balance can be shown", &status)),
+        };
         let load = |of: danube_wire::proto::danube_admin::BrokerLoadInfo| Load {
             broker_id: of.broker_id,
             load: of.load,
@@ -70,6 +76,28 @@ impl Operation for Balance {
             brokers: told.brokers.into_iter().map(load).collect(),
         })
     }
+}
+
+/// A broker that is alone refuses the official call. It has all topics, and that is as even as it gets.
+async fn alone(session: &Session) -> Result<Spread, OpError> {
+    let only = describe(session).await?.members.pop().unwrap_or_default();
+    let (broker_id, load) = (only.broker_id, only.topics as f64);
+    let topic_count = u32::try_from(only.topics).unwrap_or(u32::MAX);
+    Ok(Spread {
+        assignment_strategy: "fair".to_owned(),
+        coefficient_of_variation: 0.0,
+        mean_load: load,
+        max_load: load,
+        min_load: load,
+        std_deviation: 0.0,
+        brokers: vec![Load {
+            broker_id,
+            load,
+            topic_count,
+            is_overloaded: false,
+            is_underloaded: false,
+        }],
+    })
 }
 
 impl Output for Spread {

@@ -67,7 +67,7 @@ impl Output for Brokers {
 }
 
 /// Brokers as a table.
-pub(crate) fn table(brokers: &[Broker]) -> String {
+fn table(brokers: &[Broker]) -> String {
     let mut table = Table::new(&["BROKER", "STATUS", "ADDRESS", "ROLE", "ADMIN", "METRICS"]);
     for broker in brokers {
         table.row([

@@ -7,6 +7,7 @@ mod figures;
 mod leader;
 mod list;
 mod logs;
+mod moves;
 mod rebalance;
 mod unload;
 
@@ -17,9 +18,10 @@ pub use balance::Balance;
 pub use connections::Connections;
 pub use figures::{Figures, History, Point, Series};
 pub use leader::Leader;
+pub(crate) use list::brokers;
 pub use list::{Broker, List};
-pub(crate) use list::{brokers, table};
 pub use logs::Logs;
+pub use moves::Moves;
 pub use rebalance::Rebalance;
 pub use unload::Unload;
 

@@ -1,17 +1,20 @@
-//! `cluster status`: who belongs to it and who leads. A broker that stands alone says so.
+//! `cluster status`: how it does, who belongs to it and who leads. A broker that stands alone says so.
 
-use crate::brokers::{Broker, brokers, table};
+use super::describe;
+use crate::brokers::{Broker, brokers};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::view::Table;
 use danube_catalog::access::{self, Effect};
+use danube_wire::proto::control::{ClusterFinding, ClusterMember};
 use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tonic::Code;
 
-/// Print who belongs to the cluster and who leads
+/// Print whether the cluster is healthy, what it survives, what to do next, and its brokers
 #[derive(Debug, clap::Args)]
 pub struct Status {}
 
@@ -20,9 +23,37 @@ pub struct Status {}
 pub struct Cluster {
     /// `standalone` or `cluster`.
     mode: String,
+    /// `healthy`, `degraded` or `no quorum`.
+    health: String,
+    /// What is wrong comes first.
+    findings: Vec<Finding>,
+    /// What each broker does.
+    members: Vec<Member>,
     /// Absent where the broker stands alone.
     consensus: Option<Consensus>,
+    /// Where each is.
     brokers: Vec<Broker>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Finding {
+    what: String,
+    /// What to do about it.
+    next: Option<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Member {
+    broker_id: u64,
+    address: String,
+    /// `active`, `draining`, `drained`, `silent` or `away`.
+    state: String,
+    reason: String,
+    /// `leader`, `voter` or `learner`.
+    role: String,
+    topics: u64,
+    /// Those of them that nobody can serve without its disk.
+    pinned: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -47,7 +78,13 @@ impl Operation for Status {
 
     async fn run(self, session: &Session) -> Result<Cluster, OpError> {
         let mut cluster = session.cluster().await?;
-        let consensus = match call(cluster.cluster_status(Empty {})).await {
+        // Without a leader each of them waits for one.
+        let (status, told, brokers) = tokio::join!(
+            call(cluster.cluster_status(Empty {})),
+            describe(session),
+            brokers(session)
+        );
+        let consensus = match status {
             Ok(status) => Some(Consensus {
                 self_node_id: status.self_node_id,
                 raft_addr: status.raft_addr,
@@ -63,7 +100,20 @@ impl Operation for Status {
             }
         };
         let mode = if consensus.is_some() { "cluster" } else { "standalone" };
-        Ok(Cluster { mode: mode.to_owned(), consensus, brokers: brokers(session).await? })
+        let told = told?;
+        let finding = |ClusterFinding { what, next }| Finding { what, next };
+        let member =
+            |ClusterMember { broker_id, address, state, reason, role, topics, pinned, .. }| {
+                Member { broker_id, address, state, reason, role, topics, pinned }
+            };
+        Ok(Cluster {
+            mode: mode.to_owned(),
+            health: told.health,
+            findings: told.findings.into_iter().map(finding).collect(),
+            members: told.members.into_iter().map(member).collect(),
+            consensus,
+            brokers: brokers?,
+        })
     }
 }
 
@@ -82,6 +132,16 @@ impl Output for Cluster {
                 known.learners
             );
         }
-        text + "\n\n" + &table(&self.brokers)
+        let mut table = Table::new(&["BROKER", "STATUS", "ADDRESS", "ROLE", "TOPICS"]);
+        for Member { broker_id, address, state, role, topics, .. } in &self.members {
+            let [id, topics] = [broker_id, topics].map(u64::to_string);
+            table.row([id, state.clone(), address.clone(), role.clone(), topics]);
+        }
+        text += &format!("\n\n{}\n\nHealth: {}", table.render(), self.health);
+        for Finding { what, next } in &self.findings {
+            text += &format!("\n{what}");
+            text.extend(next.iter().map(|next| format!("\n  next: {next}")));
+        }
+        text
     }
 }

@@ -83,6 +83,9 @@ struct Partition {
     topic_id: u32,
     broker_id: String,
     start_offset: u64,
+    /// Offsets that no message has, as a failover or a power loss left them out: the first, and one past the last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    gaps: Vec<[u64; 2]>,
     next_offset: u64,
 }
 
@@ -195,6 +198,7 @@ impl From<control::Partition> for Partition {
             topic_id: wire.topic_id,
             broker_id: wire.broker_id,
             start_offset: wire.start_offset,
+            gaps: wire.gaps.iter().map(|gap| [gap.first, gap.end]).collect(),
             next_offset: wire.next_offset,
         }
     }
@@ -409,6 +413,7 @@ mod tests {
                 topic_id: 3,
                 broker_id: "1".into(),
                 start_offset: 0,
+                gaps: Vec::new(),
                 next_offset: 12,
             }],
             subscriptions: vec![control::Subscription {

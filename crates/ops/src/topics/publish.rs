@@ -60,12 +60,17 @@ impl Operation for Publish {
         let attributes = pairs(&self.attribute)?;
         let doing = format!("message to `{topic}` cannot be published");
         let described = super::description(&topic, session).await?;
+        let owner = described.partitions.first().map(|first| first.broker_id.clone());
         let names: Vec<String> = described.partitions.into_iter().map(|known| known.name).collect();
         let partition = choose(&topic, &names, self.key.as_deref())?;
         let mut brokers = session.brokers().await?;
         let list = call(brokers.list_brokers(Empty {})).await;
         let list = list.map_err(|status| channel::error(&doing, &status))?;
-        let address = list.brokers.into_iter().next().map(|broker| broker.broker_addr);
+        let address = list
+            .brokers
+            .into_iter()
+            .find(|it| Some(&it.broker_id) == owner.as_ref())
+            .map(|broker| broker.broker_addr);
         let address =
             address.ok_or_else(|| OpError::refused(format!("{doing}: no broker is there")))?;
         let mut producers = ProducerServiceClient::new(session.channel_to(&address).await?);

@@ -10,7 +10,7 @@ use danube_wire::proto::danube_admin::TopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Let a broker put a topic out of its memory; its clients come back by themselves
+/// Let a broker put a topic out of its memory, in a cluster by moving it; its clients come back by themselves
 #[derive(Debug, clap::Args)]
 pub struct Unload {
     #[command(flatten)]

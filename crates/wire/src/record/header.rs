@@ -27,9 +27,19 @@ pub const REPLAYED_FROM_DLQ: &str = "x-danube-replayed-from-dlq";
 pub const REPLAYED_SUBSCRIPTION: &str = "x-danube-replayed-subscription";
 /// How often it was.
 pub const REPLAY_COUNT: &str = "x-replay-count";
+/// The broker and the offset, as `BROKER:OFFSET`, of a message that was acknowledged before a failover and published again when
+/// that broker's disk came back.
+pub const RECOVERED_FROM: &str = "x-recovered-from";
 
-const RESERVED_PREFIXES: [&str; 6] =
-    ["x-original-", "x-delivery-", "x-poison-", "x-failure-", "x-replay", "x-danube-replayed-"];
+const RESERVED_PREFIXES: [&str; 7] = [
+    "x-original-",
+    "x-delivery-",
+    "x-poison-",
+    "x-failure-",
+    "x-replay",
+    "x-danube-replayed-",
+    RECOVERED_FROM,
+];
 const RESERVED_TASK_PATH: &str = "x-task-path";
 
 /// Whether `key` is an attribute that the broker strips from what clients publish.

@@ -137,8 +137,9 @@ impl<'a> Part<'a> {
     /// Dead letters that no replay has published again.
     fn letters(&self) -> u64 {
         let Some(log) = self.log.as_ref().filter(|_| self.name.is_dead_letter()) else { return 0 };
-        let kept = self.bounds.next.0 - self.bounds.start.0;
-        log.subscription(SubscriptionId::REPLAY, Offset(0)).backlog(self.bounds.next).min(kept)
+        log.subscription(SubscriptionId::REPLAY, Offset(0))
+            .backlog(self.bounds.next)
+            .min(log.count())
     }
 }
 
@@ -159,7 +160,7 @@ fn asleep(log: &TopicLog, bounds: Bounds, topic: &catalog::Topic, consumers: u64
 
 fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> Figures {
     let mut figures = Figures::default();
-    for Part { bounds, vital, .. } in parts {
+    for Part { log, vital, .. } in parts {
         figures.in_per_s += vital.published_rate as f64 / 1_000.0;
         figures.out_per_s += vital.finished_rate as f64 / 1_000.0;
         figures.backlog += vital.sums.backlog;
@@ -169,7 +170,7 @@ fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> Figures {
         figures.subscriptions += vital.sums.subscriptions;
         figures.consumers += vital.sums.consumers;
         figures.producers += vital.producers;
-        figures.messages += bounds.next.0 - bounds.start.0;
+        figures.messages += log.as_ref().map_or(0, TopicLog::count);
     }
     figures
 }

@@ -5,9 +5,9 @@
 //! its first failure.
 //!
 //! Law: the copy and the end of the message are one record of the journal. Whenever the broker
-//! dies, both are there or neither is, so there is one copy.
+//! dies, both are there or neither is, so there is one copy. Where another broker serves the dead
+//! letters the copy is made first, so there may be two, with the same `x-original-*`.
 
-use super::super::publish::append_fault;
 use super::{Completion, Completions};
 use crate::clock::Clock;
 use crate::topic::Home;
@@ -18,6 +18,7 @@ use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicName,
 };
 use danube_store::TopicLog;
+use danube_wire::peer::Copies;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::{self, Record, header};
 use std::sync::Arc;
@@ -55,6 +56,11 @@ impl Letter {
         let tell = move |result| {
             completions.send(Completion::DeadLettered { subscription, offset, result });
         };
+        if let Some(copies) = self.for_another_broker(home, topic) {
+            let route = home.route();
+            tokio::spawn(async move { tell(async { route?.publish(copies).await }.await) });
+            return;
+        }
         let letters = self.letters(home, topic);
         match (letters.and_then(|letters| Ok((letters.hold()?, letters))), &self.target) {
             (Ok(held), _) => self.append(home, topic, log, held, tell),
@@ -64,6 +70,15 @@ impl Letter {
             }
             (Err(fault), _) => tell(Err(fault)),
         }
+    }
+
+    /// The copy, if another broker serves the topic that takes it.
+    fn for_another_broker(&self, home: &Home, topic: &TopicIdentity) -> Option<Copies> {
+        let view = home.meta.view();
+        let target = view.topic(self.target.as_ref()?).filter(|it| it.owner != home.meta.node())?;
+        let producer = ProducerId::derive(target.id, PRODUCER);
+        let copy = record::encode_trusted(producer, &self.copy(topic, home.broker_url()));
+        Some(Copies { topic: target.id.0, records: vec![copy], ..Copies::default() })
     }
 
     /// The topic that takes it.
@@ -100,19 +115,13 @@ impl Letter {
         let end = ProgressRecord { subscription: self.subscription, step };
         let sync = target.wal_sync_mode().max(topic.wal_sync_mode());
         let target = home.store.topic(target.id, target.epoch);
-        let (home, len) = (Arc::clone(home), copy.len());
+        let len = copy.len();
         let (began, topic) = (home.clock.elapsed(), Arc::clone(topic));
         let write = topic.writes.token();
         target.append_with(vec![copy], vec![(log.clone(), vec![end])], sync, move |result| {
-            let taken = result.map_err(|error| append_fault(letters.identity(), &error));
-            if taken.is_ok() {
-                let latency = home.clock.elapsed().saturating_sub(began);
-                letters.metrics().stored(1, len, latency);
-                letters.metrics().appended(1, len);
-                letters.log_grew();
-            }
+            let taken = letters.copied(result, 1, len, began);
             tracing::debug!(topic = %topic.name, offset = %self.offset, taken = taken.is_ok(), "dead-letter copy");
-            tell(taken.map(drop));
+            tell(taken);
             drop((held, write));
         });
     }

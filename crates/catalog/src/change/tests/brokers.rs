@@ -4,7 +4,7 @@ use super::*;
 use crate::{BrokerAddresses, BrokerState};
 use danube_core::ids::NodeId;
 
-fn register(host: &str) -> RegisterBroker {
+pub(super) fn register(host: &str) -> RegisterBroker {
     let at = |port| format!("http://{host}:{port}");
     let raft = format!("{host}:7650");
     let at = BrokerAddresses { broker: at(6650), admin: at(6650), http: at(8080), raft };
@@ -15,7 +15,7 @@ fn state(broker: u64, state: BrokerState) -> SetBrokerState {
     SetBrokerState { broker: NodeId(broker), state, reason: "a new disk".into() }
 }
 
-fn lose(broker: u64) -> LoseBroker {
+pub(super) fn lose(broker: u64) -> LoseBroker {
     LoseBroker { broker: NodeId(broker) }
 }
 
@@ -23,9 +23,36 @@ fn remove(broker: u64) -> RemoveBroker {
     RemoveBroker { broker: NodeId(broker) }
 }
 
-/// The broker that is alone is the one that proposes.
+fn force(broker: u64) -> ForceMove {
+    ForceMove { broker: NodeId(broker), topic: Some(topic("/default/t")) }
+}
+
+fn take_over(incarnation: u32) -> TakeOver {
+    let copied = CopiedTopic { topic: TopicId(1), epoch: Epoch(1), attempt: 1, end: Offset(40) };
+    TakeOver { incarnation: Incarnation(incarnation), topics: vec![copied] }
+}
+
+/// The host of a second broker.
+const OTHER: &str = "other";
+
+/// Who proposes a change of a row's set-up: the broker that was alone, but where the second one says where it is.
+pub(super) fn proposer(change: &Change) -> NodeId {
+    match change {
+        Change::RegisterBroker(it) if it.at.raft.starts_with(OTHER) => NodeId(2),
+        _ => NodeId::ALONE,
+    }
+}
+
 pub(super) fn rows() -> Vec<Row> {
     let there = || vec![register("a").into()];
+    let away = || {
+        vec![
+            register("a").into(),
+            create("/default/t").into(),
+            register(OTHER).into(),
+            lose(1).into(),
+        ]
+    };
     vec![
         ("registered", vec![], register("a").into()),
         ("is back", there(), register("b").into()),
@@ -46,6 +73,22 @@ pub(super) fn rows() -> Vec<Row> {
             remove(1).into(),
         ),
         ("unknown broker: not_found", vec![], remove(1).into()),
+        ("too old: precondition", there(), RegisterBroker { level: 10, ..register("a") }.into()),
+        ("taken, or called off", there(), take_over(0).into()),
+        ("of an earlier start: precondition", there(), take_over(3).into()),
+        ("forgotten", there(), ForgetTails { topics: vec![TopicId(1)] }.into()),
+        ("unknown broker: not_found", vec![], ForgetTails { topics: vec![] }.into()),
+        ("it is there: precondition", there(), force(1).into()),
+        ("no heir: precondition", vec![register("a").into(), lose(1).into()], force(1).into()),
+        ("unknown broker: not_found", vec![], force(1).into()),
+        ("begun", away(), force(1).into()),
+        ("fails over: retry", [away(), vec![force(1).into()]].concat(), assign(2).into()),
+        ("raised", there(), FinalizeUpgrade {}.into()),
+        (
+            "a broker is older: precondition",
+            vec![register("a").into(), RegisterBroker { level: 99, ..register(OTHER) }.into()],
+            FinalizeUpgrade {}.into(),
+        ),
     ]
 }
 
@@ -55,11 +98,15 @@ pub(super) fn samples() -> Vec<Change> {
         state(7, BrokerState::Draining).into(),
         lose(7).into(),
         remove(7).into(),
+        take_over(3).into(),
+        ForgetTails { topics: vec![TopicId(1)] }.into(),
+        force(7).into(),
+        FinalizeUpgrade {}.into(),
     ]
 }
 
 /// A catalog that three brokers have, and a way for one of them to change it.
-fn three() -> Catalog {
+pub(super) fn three() -> Catalog {
     let mut catalog = Catalog::default();
     for node in [7, 8, 9] {
         take(&mut catalog, node, register("a"));
@@ -67,12 +114,12 @@ fn three() -> Catalog {
     catalog
 }
 
-fn take(catalog: &mut Catalog, node: u64, change: impl Into<Change>) -> Outcome {
+pub(super) fn take(catalog: &mut Catalog, node: u64, change: impl Into<Change>) -> Outcome {
     let command = Command::new(change.into(), WallMs(1_000)).from_node(NodeId(node));
     catalog.apply(&command).expect("taken")
 }
 
-fn owner(catalog: &Catalog, name: &str) -> u64 {
+pub(super) fn owner(catalog: &Catalog, name: &str) -> u64 {
     catalog.topic(&topic(name)).expect(name).owner.0
 }
 

@@ -1,0 +1,112 @@
+//! Has others serve topics of a broker: some of them, or all before it goes.
+//!
+//! What this leaves to others: who gets which (the catalog), and [moving](super::transfer) them.
+//!
+//! Law: who gives up waiting calls nothing off; what has begun to move goes on.
+
+use crate::clock::Clock;
+use crate::node::Node;
+use danube_catalog::change::{AssignTopic, SetBrokerState};
+use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
+use danube_core::{Fault, NodeId, TopicName};
+use danube_meta::Meta;
+use futures::StreamExt;
+use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Topics that may move at a time.
+pub(crate) const MOVES_MAX: usize = 64;
+/// How long a broker that is to stop moves topics, and how long it waits for the catalog before that.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// Why such a broker takes no topics, in the official product's word.
+const STOPPING: &str = "sigterm_drain";
+
+/// Where the topics of `broker` go that are meant.
+///
+/// # Errors
+/// `Precondition`: nobody takes them.
+pub(crate) fn plan(
+    view: &Catalog,
+    broker: NodeId,
+    is_meant: impl Fn(&TopicName) -> bool,
+) -> Result<Vec<AssignTopic>, Fault> {
+    let theirs = || view.topics().filter(|(name, it)| it.owner == broker && is_meant(name));
+    let heirs = view.heirs(broker, theirs().map(|(name, _)| name)).ok_or_else(|| {
+        Fault::precondition(format!(
+            "no other broker takes topics, so those of {broker} stay; activate one: danube ctl brokers activate"
+        ))
+    })?;
+    let moves = theirs().zip(heirs);
+    Ok(moves
+        .map(|((_, it), to)| AssignTopic { topic: it.id, epoch: it.epoch, to, is_free: false })
+        .collect())
+}
+
+/// Moves so many topics at a time; the names of those that have not moved within `patience`.
+pub(crate) async fn run(
+    node: &Node,
+    moves: Vec<AssignTopic>,
+    parallel: usize,
+    patience: Duration,
+) -> Vec<TopicName> {
+    let until = Instant::now() + patience;
+    let moving = futures::stream::iter(moves).map(|assign| move_one(node, assign, until));
+    let stayed: Vec<_> = moving.buffer_unordered(parallel.clamp(1, MOVES_MAX)).collect().await;
+    stayed.into_iter().flatten().collect()
+}
+
+/// The topic's name, if it stays.
+async fn move_one(node: &Node, assign: AssignTopic, until: Instant) -> Option<TopicName> {
+    let moved = async {
+        // One that has moved or gone by itself is as good.
+        let _ = node.meta.propose(assign, Clock::wall()).await;
+        let goes = |view: &Catalog| {
+            view.topic_by_id(assign.topic).is_some_and(|(_, it)| it.moving_to == Some(assign.to))
+        };
+        node.until(|view| !goes(view)).await;
+    };
+    if Instant::now() < until {
+        let _ = timeout_at(until, moved).await;
+    }
+    let view = node.meta.view();
+    let stays = view.topic_by_id(assign.topic).filter(|(_, topic)| topic.epoch == assign.epoch);
+    stays.map(|(name, _)| name.clone())
+}
+
+/// Gives the topics of this broker away, while anybody takes them.
+pub(crate) async fn before_stop(node: &Node) {
+    let broker = node.meta.node();
+    let is_last =
+        |view: &Catalog| !view.brokers().any(|(id, it)| id != broker && it.takes_topics());
+    let drain = async {
+        if node.meta.view().broker(broker).is_some_and(Broker::takes_topics) {
+            let (state, reason) = (BrokerState::Draining, STOPPING.to_owned());
+            let said =
+                timeout(CATALOG_TIMEOUT, node.change(SetBrokerState { broker, state, reason }));
+            said.await.map_err(|_| Fault::retry("the catalog does not answer"))??;
+        }
+        let moves = plan(&node.meta.view(), broker, |name| !is_audit_topic(name))?;
+        Ok::<_, Fault>((moves.len(), run(node, moves, MOVES_MAX, STOP_TIMEOUT).await.len()))
+    };
+    tokio::select! {
+        biased;
+        // It is alone, or the whole cluster stops.
+        () = node.until(is_last) => {}
+        drained = drain => match drained {
+            Ok((topics, 0)) => tracing::info!(topics, "other brokers serve its topics"),
+            Ok((topics, stayed)) => tracing::warn!(topics, stayed, "not all topics have moved in time"),
+            Err(fault) => tracing::warn!(%fault, "its topics stay on this broker"),
+        },
+    }
+}
+
+/// Has a broker take topics again that took none only because it stopped.
+pub(super) async fn resume(meta: &Meta) -> Result<(), Fault> {
+    let broker = meta.node();
+    if meta.view().broker(broker).is_some_and(|me| me.reason == STOPPING) {
+        let active = SetBrokerState { broker, state: BrokerState::Active, reason: String::new() };
+        meta.propose(active, Clock::wall()).await?;
+    }
+    Ok(())
+}

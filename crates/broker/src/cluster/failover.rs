@@ -1,0 +1,246 @@
+//! Takes over topics of a broker that is away, from what it has shipped to the shared store.
+//!
+//! The heir fences that broker's log in the store, restores it into a directory of its own, copies its topics from there as a
+//! move would, and ships the copies. Only then it asks the catalog for them. What this leaves to others: who is away
+//! ([`watch`](super::watch)), who is the heir (the catalog), and what was never shipped ([`recover`](super::recover)).
+//!
+//! Law: the fence comes after the catalog has named this failover. An owner that begins another log in the store calls every
+//! failover off before it acknowledges anything from there; so a failover that completes has all that waited for the store.
+
+use super::transfer::{begin, copy, first_needed, paste};
+use super::{AGAIN, blocking};
+use crate::clock::Clock;
+use crate::storage;
+use crate::topics::Topics;
+use danube_catalog::change::{CopiedTopic, TakeOver};
+use danube_catalog::{Catalog, Failover, Topic};
+use danube_core::intent::Persistence;
+use danube_core::{Fault, FaultKind, NodeId, TopicName};
+use danube_store::disk::OsDisk;
+use danube_store::{Copied, Store, StoreOptions};
+use danube_tier::{AwayDisk, Owner, RestoreError};
+use futures::StreamExt;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// Topics that are copied at a time, each with its partitions and dead letters, and the bytes of a part of one.
+const COPIES_MAX: usize = 256;
+const PART_BYTES: usize = 256 << 10;
+
+/// A topic that this broker is to take over, as it was before the fence.
+#[derive(Clone)]
+struct Orphan {
+    topic: Topic,
+    failover: Failover,
+}
+
+impl Orphan {
+    fn is_pending(&self, now: &Topic) -> bool {
+        (now.epoch, now.failover) == (self.topic.epoch, Some(self.failover))
+    }
+
+    fn is_pending_in(&self, view: &Catalog) -> bool {
+        view.topic_by_id(self.topic.id).is_some_and(|(_, now)| self.is_pending(now))
+    }
+}
+
+/// Those of one broker; partitions and their dead letters go together.
+type Orphans = BTreeMap<TopicName, Vec<Orphan>>;
+
+/// Takes over whatever the catalog gives this broker; never ends.
+pub(super) async fn run(topics: Arc<Topics>) {
+    // What an earlier start has left.
+    let left = scratch(&topics);
+    let _ = blocking(move || std::fs::remove_dir_all(left)).await;
+    let node = topics.meta.node();
+    loop {
+        topics.until(|view| !orphans(view, node).is_empty()).await;
+        let found = orphans(&topics.meta.view(), node);
+        let taken = found.iter().map(|(owner, orphans)| take_over(&topics, *owner, orphans));
+        for (owner, outcome) in found.keys().zip(join_all(taken).await) {
+            let is_away = topics.meta.view().broker(*owner).and_then(|it| it.away_since).is_some();
+            if let (Err(fault), true) = (outcome, is_away) {
+                tracing::warn!(broker = %owner, %fault, "topics of a broker that is away cannot be taken over yet");
+                tokio::time::sleep(AGAIN).await;
+            }
+        }
+    }
+}
+
+fn orphans(view: &Catalog, heir: NodeId) -> BTreeMap<NodeId, Orphans> {
+    let mut found: BTreeMap<NodeId, Orphans> = BTreeMap::new();
+    if view.brokers().all(|(_, broker)| broker.away_since.is_none()) {
+        return found;
+    }
+    for (name, topic) in view.topics() {
+        if let Some(failover) = topic.failover.filter(|failover| failover.heir == heir) {
+            let together = found.entry(topic.owner).or_default().entry(name.company());
+            together.or_default().push(Orphan { topic: topic.clone(), failover });
+        }
+    }
+    found
+}
+
+/// Where logs of other brokers are restored.
+fn scratch(topics: &Topics) -> PathBuf {
+    topics.options.data_dir.join("failover")
+}
+
+async fn take_over(topics: &Arc<Topics>, owner: NodeId, orphans: &Orphans) -> Result<(), Fault> {
+    let dir = scratch(topics).join(owner.to_string());
+    let all: Vec<Orphan> = orphans.values().flatten().cloned().collect();
+    let (of, into) = (Arc::clone(topics), dir.clone());
+    let restored = blocking(move || Restored::open(&of, owner, &all, &into)).await?;
+    let outcome = match &restored {
+        Ok(restored) => restored.take_all(topics, orphans).await,
+        Err(fault) => Err(fault.clone()),
+    };
+    let _ = blocking(move || {
+        drop(restored);
+        std::fs::remove_dir_all(dir)
+    })
+    .await;
+    outcome
+}
+
+/// The log of a broker that is away, as far as it was shipped.
+struct Restored {
+    log: Store,
+    /// Whether the store has a log of it at all.
+    was_shipped: bool,
+}
+
+impl Restored {
+    /// Fences and restores the log of `owner`, unless nobody needs it any more by then. Waits for the disk.
+    fn open(
+        topics: &Topics,
+        owner: NodeId,
+        orphans: &[Orphan],
+        dir: &Path,
+    ) -> Result<Restored, Fault> {
+        let disk = AwayDisk::new(Arc::new(OsDisk), Handle::current());
+        let called_off = topics.until(|view| !orphans.iter().any(|it| it.is_pending_in(view)));
+        let was_shipped = Handle::current().block_on(async {
+            tokio::select! {
+                biased;
+                () = topics.stopping.cancelled() => Err(Fault::retry("the broker is stopping")),
+                () = called_off => Err(Fault::retry("the failover was called off")),
+                found = restore(topics, owner, orphans, &disk, dir) => found,
+            }
+        })?;
+        let options =
+            StoreOptions { background: false, ..StoreOptions::new(dir, topics.incarnation) };
+        let log = Store::open_on(Arc::new(disk), options, &mut |_| {});
+        Ok(Restored { log: log.map_err(|error| Fault::retry(error.to_string()))?, was_shipped })
+    }
+
+    /// Each topic is served as soon as it is copied, so that a long one does not hold up the others.
+    async fn take_all(&self, topics: &Topics, orphans: &Orphans) -> Result<(), Fault> {
+        let copies: Vec<_> = orphans.values().map(|it| self.copy_together(topics, it)).collect();
+        let copies = futures::stream::iter(copies).buffer_unordered(COPIES_MAX);
+        let mut ready = copies.ready_chunks(COPIES_MAX);
+        let mut outcome = Ok(());
+        while let Some(ready) = ready.next().await {
+            let mut copied = Vec::new();
+            for one in ready {
+                outcome = one.map(|together| copied.extend(together)).and(outcome);
+            }
+            if !copied.is_empty() {
+                claim(topics, copied).await?;
+            }
+        }
+        outcome
+    }
+
+    async fn copy_together(
+        &self,
+        topics: &Topics,
+        together: &[Orphan],
+    ) -> Result<Vec<CopiedTopic>, Fault> {
+        let mut copied = Vec::with_capacity(together.len());
+        for orphan in together {
+            copied.push(self.copy(topics, orphan).await?);
+        }
+        Ok(copied)
+    }
+
+    async fn copy(&self, topics: &Topics, orphan: &Orphan) -> Result<CopiedTopic, Fault> {
+        let Orphan { topic, failover } = orphan;
+        if !self.was_shipped && !failover.accepts_loss {
+            return Err(Fault::precondition(
+                "the shared store has no log of it; bring it back, or see danube ctl topics force-move",
+            ));
+        }
+        let from = self.log.topic(topic.id, topic.epoch);
+        if let Some(damage) = from.damage() {
+            return Err(Fault::internal(damage.to_string()));
+        }
+        let to = begin(topics, topic.id, |now| orphan.is_pending(now))?;
+        let (mut at, end) = (first_needed(topics, &from), from.bounds().next);
+        let mut last = Vec::new();
+        while at < end {
+            let Copied { frames, next } = copy(&from, at, PART_BYTES).await?;
+            // The last part shares its sync with the state.
+            if next < end {
+                paste(&to, frames.into()).await?
+            } else {
+                last = frames
+            }
+            at = next;
+        }
+        self.log.begin_at([(topic.id, topic.first_offset_after(end))]);
+        paste(&to, [last, from.copy_state()].concat().into()).await?;
+        Ok(CopiedTopic { topic: topic.id, epoch: topic.epoch, attempt: failover.attempt, end })
+    }
+}
+
+/// Fences the log of `owner` in the shared store and brings it into `dir`; whether there is one.
+async fn restore(
+    topics: &Topics,
+    owner: NodeId,
+    orphans: &[Orphan],
+    disk: &AwayDisk,
+    dir: &Path,
+) -> Result<bool, Fault> {
+    let view = topics.meta.view();
+    let Some(storage) = view.storage() else { return Ok(false) };
+    let closed = |error: danube_tier::PlaceError| Fault::retry(error.to_string());
+    let place = storage::place_made(storage, owner).map_err(closed)?;
+    let store = place.open().map_err(closed)?;
+    disk.serve_from(Arc::clone(&store));
+    // Who promises no write buffer does not wait for one that is away.
+    let is_buffered = orphans.iter().any(|Orphan { topic, failover }| {
+        topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
+    });
+    let buffer = |_: &[u8]| view.write_buffer().filter(|_| is_buffered).map(storage::buffer);
+    match danube_tier::restore(&store, &place.to_string(), dir, Owner::Ended, buffer, |_| {}).await
+    {
+        Ok(_) => Ok(true),
+        Err(RestoreError::Nothing(_)) => Ok(false),
+        Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),
+        Err(error) => Err(Fault::retry(error.to_string())),
+    }
+}
+
+/// Has the catalog give this broker what it has copied.
+async fn claim(topics: &Topics, copied: Vec<CopiedTopic>) -> Result<(), Fault> {
+    if topics.meta.view().storage().is_some() {
+        // The next failover looks at this broker's log alone.
+        topics.shipped().await?;
+    }
+    let take = TakeOver { incarnation: topics.incarnation, topics: copied };
+    loop {
+        match topics.meta.propose(take.clone(), Clock::wall()).await {
+            // They may be this broker's at any moment now, so the copies must not be begun anew.
+            Err(fault) if fault.kind == FaultKind::Retry => tokio::time::sleep(AGAIN).await,
+            Err(fault) => return Err(fault),
+            Ok(_) => {
+                tracing::info!(count = take.topics.len(), "topics are taken over");
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Raises the format level of a cluster.
+
+use super::{Outcome, Stamp};
+use crate::Catalog;
+use danube_core::fault::Fault;
+use serde::{Deserialize, Serialize};
+
+/// Every way this change can end.
+pub(super) const OUTCOMES: &[&str] = &["raised", "a broker is older: precondition"];
+
+/// Raises the cluster's format level to the one that all its brokers know. What needs it can be used from now on, and no broker
+/// can go back to a version that does not know it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FinalizeUpgrade {}
+
+impl FinalizeUpgrade {
+    pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
+        let level = catalog.brokers().map(|(_, it)| it.level).fold(catalog.level, u32::max);
+        if let Some((node, older)) = catalog.brokers().find(|(_, it)| it.level < level) {
+            return Err(Fault::precondition(format!(
+                "the cluster cannot go to format level {level}: broker {node} knows level {}; restart it with the new \
+                 version, or remove it",
+                older.level
+            )));
+        }
+        catalog.level = level;
+        Ok(Outcome::BrokerChanged { moved: 0 })
+    }
+}

@@ -1,0 +1,158 @@
+//! How a cluster does, in words: whether it is healthy, what it survives now, and what to do next.
+//!
+//! What this leaves to others: who has a vote, and who answers.
+//!
+//! Law: a cluster is healthy only where every broker answers; what is wrong comes first, with what helps.
+
+use crate::{BrokerState, Catalog};
+use danube_core::ids::{NodeId, WallMs};
+
+/// A member of the consensus.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Presence {
+    /// The broker.
+    pub node: NodeId,
+    /// Whether it has a vote.
+    pub votes: bool,
+    /// Whether it answers.
+    pub is_alive: bool,
+}
+
+/// How a cluster does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Diagnosis {
+    /// `healthy`, `degraded` or `no quorum`.
+    pub health: &'static str,
+    /// What there is to know.
+    pub findings: Vec<Finding>,
+}
+
+/// One thing to know of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    /// A sentence.
+    pub what: String,
+    /// What to do about it, if anything.
+    pub next: Option<String>,
+}
+
+fn finding(what: impl Into<String>, next: impl Into<String>) -> Finding {
+    Finding { what: what.into(), next: Some(next.into()).filter(|next| !next.is_empty()) }
+}
+
+fn topics(count: usize) -> String {
+    format!("{count} {}", if count == 1 { "topic" } else { "topics" })
+}
+
+impl Catalog {
+    /// How the cluster of these members does.
+    pub fn diagnose(&self, members: &[Presence], now: WallMs) -> Diagnosis {
+        if self.brokers.is_empty() {
+            let what = "This broker is alone: while it is away, nothing is served.";
+            let next = "for a cluster, start it with --mode cluster, and others with --join";
+            return Diagnosis { health: "healthy", findings: vec![finding(what, next)] };
+        }
+        let mut findings: Vec<_> = members.iter().filter_map(|it| self.trouble(it, now)).collect();
+        let (has_quorum, votes) = votes(members);
+        let health = match (has_quorum, findings.is_empty()) {
+            (false, _) => "no quorum",
+            (true, false) => "degraded",
+            (true, true) => "healthy",
+        };
+        findings.extend([votes, self.durability()]);
+        let idle = self
+            .brokers()
+            .filter(|(_, it)| it.state != BrokerState::Active && it.away_since.is_none());
+        findings.extend(idle.map(|(node, _)| {
+            let next = format!("danube ctl brokers activate --broker-id {node}");
+            finding(format!("Broker {node} takes no topics."), next)
+        }));
+        if self.brokers().any(|(_, broker)| broker.level > self.level) {
+            findings.push(finding("An upgrade is under way.", "danube ctl cluster upgrade-status"));
+        }
+        Diagnosis { health, findings }
+    }
+
+    /// What is wrong with a broker.
+    fn trouble(&self, member: &Presence, now: WallMs) -> Option<Finding> {
+        let (node, broker) = (member.node, self.broker(member.node));
+        let tails = broker.into_iter().flat_map(|it| it.tails.values());
+        let tails = tails.filter(|tail| tail.unshipped_from.is_some()).count();
+        let mut what = match broker.and_then(|it| it.away_since) {
+            Some(since) => {
+                format!(
+                    "Broker {node} has been away for {} s.",
+                    now.0.saturating_sub(since.0) / 1000
+                )
+            }
+            None if !member.is_alive => format!("Broker {node} does not answer."),
+            None if tails == 0 => return None,
+            None => {
+                let what = format!(
+                    "Broker {node} publishes again what only its disk has of {}.",
+                    topics(tails)
+                );
+                return Some(finding(what, ""));
+            }
+        };
+        if tails > 0 {
+            what += &format!(
+                " Its disk may have the last messages of {} that went on without it.",
+                topics(tails)
+            );
+        }
+        let mut command = format!("cluster remove-node --node-id {node}");
+        if let pinned @ 1.. = self.pinned(node).count() {
+            what += &format!(" Its disk has the only copy of {}.", topics(pinned));
+            command = format!("topics force-move --accept-loss --broker-id {node}");
+        }
+        Some(finding(what, format!("start it again; if its disk is lost: danube ctl {command}")))
+    }
+
+    /// What topics survive.
+    fn durability(&self) -> Finding {
+        let pinned: usize = self.brokers().map(|(node, _)| self.pinned(node).count()).sum();
+        match (pinned, self.storage()) {
+            (_, None) => finding(
+                "There is no shared storage: topics that keep messages wait for their broker while it is away.",
+                "danube ctl cluster storage object-store, or shared-fs",
+            ),
+            (0, Some(_)) => finding("Every topic goes on elsewhere when its broker is lost.", ""),
+            (_, Some(_)) => finding(
+                format!(
+                    "One disk has the only copy of {}; nobody serves such a topic while its broker is away.",
+                    topics(pinned)
+                ),
+                "danube ctl topics configure TOPIC --persistence wal_shipped",
+            ),
+        }
+    }
+}
+
+/// Whether there is a quorum, and how many more votes may be lost.
+fn votes(members: &[Presence]) -> (bool, Finding) {
+    let voters = members.iter().filter(|it| it.votes).count();
+    let alive = members.iter().filter(|it| it.votes && it.is_alive).count();
+    let spare = alive.checked_sub(voters / 2 + 1);
+    let learner = members.iter().find(|it| !it.votes && it.is_alive);
+    let (means, next) = match spare {
+        None => {
+            ("nothing fails over, and no topic or setting can change".to_owned(), String::new())
+        }
+        Some(0) => {
+            let next = match learner {
+                _ if alive < voters => String::new(),
+                Some(it) => format!("danube ctl cluster promote-node --node-id {}", it.node),
+                None => {
+                    "start another broker with --join; three survive the loss of one".to_owned()
+                }
+            };
+            ("the cluster cannot lose another one".to_owned(), next)
+        }
+        Some(spare) => (format!("the cluster survives the loss of {spare} of them"), String::new()),
+    };
+    (
+        spare.is_some(),
+        finding(format!("{alive} of {voters} voting brokers are there: {means}."), next),
+    )
+}

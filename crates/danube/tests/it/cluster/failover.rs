@@ -1,0 +1,94 @@
+//! What becomes of a topic whose broker is gone, case by case.
+
+use super::Cluster;
+use crate::wire::within;
+use std::time::Duration;
+
+const JOBS: &str = "/default/jobs";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cursors_and_attempts_come_along_and_a_client_that_knew_only_the_dead_broker_goes_on() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent event_stream --persistence tier"));
+    let owner = cluster.owner(JOBS);
+    let client = cluster.client(owner);
+    let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
+    let producer = client.producer(JOBS).open().await.expect("opens");
+    let next = async || within("a message", consumer.next()).await.expect("it comes");
+    producer.send("done", None).await.expect("published");
+    consumer.ack(&next().await).await.expect("acknowledged");
+    producer.send("fails", None).await.expect("published");
+    consumer.nack(&next().await, Duration::ZERO, "once").await.expect("given back");
+    assert_eq!(next().await.attempt(), 2);
+    cluster.nodes[owner].kill();
+    cluster.avoid(owner);
+    let again = next().await;
+    assert_eq!((again.payload(), again.offset()), ("fails".into(), 1));
+    assert!(again.attempt() >= 2, "its failure is remembered");
+    let later = producer.send("later", None).await.expect("published");
+    assert!(later.offset() > 1 << 32, "above all that the dead one can have promised");
+    assert_eq!(next().await.payload(), "later");
+    assert_eq!(cluster.payloads(JOBS), ["done", "fails", "later"]);
+    let total = &cluster.json("overview")["total"];
+    assert_eq!(total["messages"], 3, "offsets that were left out are no messages");
+    let described = cluster.json(&format!("topics describe {JOBS}"));
+    assert_eq!(described["subscriptions"][0]["backlog"], 2, "nor are they a backlog");
+}
+
+#[test]
+fn a_topic_that_has_just_moved_outlives_its_new_machine_and_a_dead_voter_is_replaced() {
+    let mut cluster = Cluster::start_as(true);
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+    cluster.ok(&format!("topics publish {JOBS} -m kept"));
+    // The first broker has the files by which commands are let in.
+    cluster.until("another one has it", |it| {
+        it.ok(&format!("topics unload {JOBS}"));
+        it.owner(JOBS) != 0
+    });
+    let lost = cluster.owner(JOBS);
+    cluster.nodes[lost].kill();
+    cluster.avoid(lost);
+    cluster.until_away(lost);
+    assert_eq!(cluster.payloads(JOBS), ["kept"]);
+    let remove = format!("cluster remove-node --node-id {}", cluster.ids[lost]);
+    let status = cluster.ok("cluster status");
+    assert!(status.contains("degraded") && status.contains(&remove), "{status}");
+    cluster.ok(&remove);
+    std::fs::remove_dir_all(cluster.nodes[lost].data_dir()).expect("its disk is gone");
+    cluster.nodes[lost].restart();
+    let new = cluster.id_of(lost);
+    assert!(!cluster.ids.contains(&new), "an empty disk is another broker");
+    let promote = format!("cluster promote-node --node-id {new}");
+    assert!(cluster.ok("cluster status").contains(&promote));
+    cluster.ok(&promote);
+    assert!(cluster.ok("cluster status").contains("survives the loss of 1"));
+}
+
+#[test]
+fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_returns_makes_it_good()
+{
+    let mut cluster = Cluster::start();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+    cluster.ok(&format!("topics publish {JOBS} -m before"));
+    let force = format!("topics force-move {JOBS} --accept-loss");
+    cluster.refused(&force, "is there, so nothing has to be lost");
+    let owner = cluster.owner(JOBS);
+    cluster.nodes[owner].kill();
+    cluster.avoid(owner);
+    cluster.until_away(owner);
+    assert!(cluster.ok("cluster status").contains("the only copy of 2 topics"));
+    cluster.refused(&format!("cluster remove-node --node-id {}", cluster.ids[owner]), "force-move");
+    cluster.refused(&format!("topics force-move {JOBS}"), "--accept-loss");
+    assert_eq!(cluster.owner(JOBS), owner);
+    assert!(cluster.ok(&force).starts_with("2 topics go on"));
+    cluster.ok(&format!("topics publish {JOBS} -m after"));
+    assert_eq!(cluster.payloads(JOBS), ["after"]);
+    cluster.nodes[owner].restart();
+    cluster.until_healthy();
+    assert_eq!(cluster.payloads(JOBS), ["after", "before"]);
+    let peeked = cluster.json(&format!("topics peek {JOBS} --from earliest -n 2"));
+    assert_eq!(peeked[0]["offset"], 1_u64 << 40);
+    assert_eq!(peeked[1]["attributes"]["x-recovered-from"], format!("{}:0", cluster.ids[owner]));
+}

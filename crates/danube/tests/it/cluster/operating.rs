@@ -1,0 +1,87 @@
+//! What an operator does with a cluster on an ordinary day.
+
+use super::Cluster;
+use crate::harness::get;
+use crate::wire::within;
+use rustix::process::Signal;
+use std::time::Duration;
+
+const JOBS: &str = "/default/jobs";
+
+#[test]
+fn sigterm_hands_topics_over_and_ctrl_c_leaves_them() {
+    let mut cluster = Cluster::start();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+    cluster.ok(&format!("topics publish {JOBS} -m kept"));
+    let owner = cluster.owner(JOBS);
+    cluster.avoid(owner);
+    cluster.nodes[owner].signal(Signal::INT);
+    assert!(cluster.nodes[owner].wait().success());
+    assert_eq!(cluster.owner(JOBS), owner);
+    cluster.until_away(owner);
+    let page = get(&format!("{}/cluster", cluster.nodes[cluster.asked].addresses().http));
+    assert!(page.contains("the only copy of 2 topics") && page.contains("force-move"), "{page}");
+    cluster.nodes[owner].restart();
+    cluster.until_healthy();
+    assert!(cluster.nodes[owner].terminate().success());
+    assert_eq!(cluster.payloads(JOBS), ["kept"], "it is served while its broker is away");
+    cluster.nodes[owner].restart();
+    cluster.until("it takes topics again", |it| it.member(owner)["state"] == "active");
+    // All at once: there is nobody to hand anything to.
+    cluster.nodes.iter().for_each(|node| node.signal(Signal::TERM));
+    assert!(cluster.nodes.iter_mut().all(|node| node.wait().success()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_go_to_a_topic_of_another_broker_and_come_back_from_there() {
+    let mut cluster = Cluster::start();
+    let failed = "/default/failed";
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+    cluster.ok(&format!("topics create {failed} --intent event_stream"));
+    cluster.asked = cluster.owner(JOBS);
+    assert_ne!(cluster.owner(failed), cluster.asked);
+    cluster.ok(&format!(
+        "topics set-failure-policy {JOBS} -s workers --max-redelivery-count 0 --poison-policy dead_letter \
+         --dead-letter-topic {failed}"
+    ));
+    let consumer =
+        cluster.client(0).consumer(JOBS, "workers").subscribe().await.expect("subscribes");
+    let next = async || within("a message", consumer.next()).await.expect("it comes");
+    cluster.ok(&format!("topics publish {JOBS} -m poison"));
+    consumer.nack(&next().await, Duration::ZERO, "broken").await.expect("given back");
+    cluster.until("it is a dead letter", |it| it.payloads(failed) == ["poison"]);
+    cluster.ok(&format!("topics replay-dlq {JOBS} -s workers"));
+    let again = next().await;
+    assert_eq!((again.offset(), again.attribute("x-replayed-from")), (1, Some(failed)));
+}
+
+#[test]
+fn without_a_quorum_the_last_broker_serves_its_topics_and_says_how_it_stands() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
+    cluster.asked = cluster.owner(JOBS);
+    cluster.ok(&format!("topics publish {JOBS} -m before"));
+    for other in [1, 2] {
+        cluster.nodes[(cluster.asked + other) % 3].kill();
+    }
+    cluster.until("it knows", |it| it.json("cluster status")["health"] == "no quorum");
+    cluster.ok(&format!("topics publish {JOBS} -m after"));
+    assert_eq!(cluster.payloads(JOBS), ["before", "after"]);
+    assert!(cluster.nodes[cluster.asked].terminate().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_misses_nothing_of_topics_that_are_made_later_on_any_broker() {
+    let cluster = Cluster::start();
+    let client = cluster.client(0);
+    let consumer = client.consumer("/default/new/*", "all").subscribe().await.expect("subscribes");
+    for at in 0..6 {
+        let topic = format!("/default/new/t{at}");
+        let producer = client.producer(&topic).reliable().open().await.expect("opens");
+        producer.send("first", None).await.expect("published");
+        let message = within("a message", consumer.next()).await.expect("it comes");
+        assert_eq!(message.topic(), topic);
+        consumer.ack(&message).await.expect("acknowledged");
+    }
+}

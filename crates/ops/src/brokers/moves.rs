@@ -1,0 +1,60 @@
+//! `brokers moves`.
+
+use crate::cluster::describe;
+use crate::error::OpError;
+use crate::operation::{Operation, Output, Spec};
+use crate::session::Session;
+use crate::view::Table;
+use danube_catalog::access::{self, Effect};
+use danube_wire::proto::control::TopicMove;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Print the topics that are on their way to another broker, and what each waits for
+#[derive(Debug, clap::Args)]
+pub struct Moves {}
+
+/// Topics that are on their way.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Moving {
+    total: u64,
+    /// The first hundred.
+    moves: Vec<Move>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Move {
+    topic: String,
+    from: u64,
+    to: u64,
+    waits_for: String,
+}
+
+impl Operation for Moves {
+    type Output = Moving;
+    const SPEC: Spec = Spec {
+        path: ("brokers", "moves"),
+        access: access::of("/danube.control.v1.Control/DescribeCluster"),
+        effect: Effect::Read,
+        example: "",
+    };
+
+    async fn run(self, session: &Session) -> Result<Moving, OpError> {
+        let told = describe(session).await?;
+        let one = |TopicMove { topic, from, to, waits_for }| Move { topic, from, to, waits_for };
+        Ok(Moving { total: told.moves_total, moves: told.moves.into_iter().map(one).collect() })
+    }
+}
+
+impl Output for Moving {
+    fn text(&self) -> String {
+        let mut table = Table::new(&["TOPIC", "FROM", "TO", "WAITS FOR"]);
+        for Move { topic, from, to, waits_for } in &self.moves {
+            table.row([topic.clone(), from.to_string(), to.to_string(), waits_for.clone()]);
+        }
+        match self.total {
+            0 => "no topic moves".to_owned(),
+            total => format!("{}\n{total} on their way", table.render()),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! `cluster finalize-upgrade`.
+
+use crate::channel::{self, call};
+use crate::error::OpError;
+use crate::operation::{Operation, Output, Spec};
+use crate::session::Session;
+use danube_catalog::access::{self, Effect};
+use danube_wire::proto::control::FinalizeUpgradeRequest;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Raise the cluster's format level once all brokers run the new version; none can go back then
+#[derive(Debug, clap::Args)]
+pub struct FinalizeUpgrade {}
+
+/// What was done.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Finalized {
+    /// The cluster's format level.
+    level: u32,
+}
+
+impl Operation for FinalizeUpgrade {
+    type Output = Finalized;
+    const SPEC: Spec = Spec {
+        path: ("cluster", "finalize-upgrade"),
+        access: access::of("/danube.control.v1.Control/FinalizeUpgrade"),
+        effect: Effect::Destructive,
+        example: "",
+    };
+
+    fn warning(&self) -> Option<String> {
+        Some("no broker will be able to go back to the version before".to_owned())
+    }
+
+    async fn run(self, session: &Session) -> Result<Finalized, OpError> {
+        let request = session.request(FinalizeUpgradeRequest {});
+        let told = call(session.control().await?.finalize_upgrade(request)).await;
+        let told =
+            told.map_err(|status| channel::error("the upgrade is not finalized", &status))?;
+        Ok(Finalized { level: told.level })
+    }
+}
+
+impl Output for Finalized {
+    fn text(&self) -> String {
+        format!("the cluster is at format level {}", self.level)
+    }
+}

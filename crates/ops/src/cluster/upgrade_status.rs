@@ -1,0 +1,58 @@
+//! `cluster upgrade-status`.
+
+use super::describe;
+use crate::error::OpError;
+use crate::operation::{Operation, Output, Spec};
+use crate::session::Session;
+use danube_catalog::access::{self, Effect};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Print the cluster's format level, and what is missing for the next one
+#[derive(Debug, clap::Args)]
+pub struct UpgradeStatus {}
+
+/// How far an upgrade is.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Upgrade {
+    /// The format level that a broker must know to belong to the cluster.
+    level: u32,
+    /// The highest one that any of them knows.
+    newest_level: u32,
+    /// The brokers that do not know that one.
+    older_brokers: Vec<u64>,
+}
+
+impl Operation for UpgradeStatus {
+    type Output = Upgrade;
+    const SPEC: Spec = Spec {
+        path: ("cluster", "upgrade-status"),
+        access: access::of("/danube.control.v1.Control/DescribeCluster"),
+        effect: Effect::Read,
+        example: "",
+    };
+
+    async fn run(self, session: &Session) -> Result<Upgrade, OpError> {
+        let told = describe(session).await?;
+        let newest_level = told.members.iter().map(|it| it.level).fold(told.level, u32::max);
+        let older = told.members.iter().filter(|it| it.level < newest_level);
+        let older_brokers = older.map(|it| it.broker_id).collect();
+        Ok(Upgrade { level: told.level, newest_level, older_brokers })
+    }
+}
+
+impl Output for Upgrade {
+    fn text(&self) -> String {
+        let Upgrade { level, newest_level, older_brokers } = self;
+        let next = match older_brokers.as_slice() {
+            _ if level == newest_level => "no upgrade is under way".to_owned(),
+            [] => format!(
+                "all brokers know level {newest_level}, and can go back until you run: danube ctl cluster finalize-upgrade"
+            ),
+            older => format!(
+                "for level {newest_level}, restart these with the new version, one at a time: {older:?}"
+            ),
+        };
+        format!("the cluster is at format level {level}; {next}")
+    }
+}
