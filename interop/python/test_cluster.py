@@ -106,13 +106,17 @@ class Secured(test_secured.Secured):
     async def test_attack_a_stranger_has_no_word_in_the_catalog(self):
         with open(self.made("ca.pem"), "rb") as file:
             trusted = grpc.ssl_channel_credentials(file.read())
-        at = {"Ask": self.cluster.raft_addr, "Take": self.broker.url.split("://")[1]}
+        at = {"Ask": self.cluster.raft_addr, **dict.fromkeys(("Take", "Publish", "Load", "Inspect"), self.broker.url.split("://")[1])}
         for method, address in at.items():
             async with grpc.aio.secure_channel(address, trusted) as channel:
                 call = channel.unary_unary(f"/danube.peer.v1.Peer/{method}")
                 with self.assertRaises(grpc.aio.AioRpcError) as refused:
                     await within("an answer", call(b""))
             self.assertEqual(refused.exception.code(), grpc.StatusCode.UNAUTHENTICATED)
+
+    async def test_attack_an_administrator_cannot_become_a_broker(self):
+        with self.assertRaisesRegex(AssertionError, "by which brokers know each other"):
+            await self.cluster.ctl("security", "tokens", "issue", "--subject", "danube-broker")
 
 
 class Owners(ClusterTestCase):
@@ -201,7 +205,7 @@ class Owners(ClusterTestCase):
                 await asyncio.sleep(0.05)
 
         await within("topics with their dead letters", until_it_has_them())
-        self.assertIn("as many", await self.cluster.ctl("brokers", "rebalance"))
+        self.assertIn("no move", await self.cluster.ctl("brokers", "rebalance"))
 
     async def test_a_realtime_topic_goes_on_without_its_owner(self):
         producer = await self.producer(reliable=False)

@@ -87,10 +87,10 @@ class Server:
 class Broker:
     """A broker that can lose its machine."""
 
-    def __init__(self, home):
+    def __init__(self, home, *flags, host="127.0.0.1"):
         self.home = home
-        self.addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
-        self.start()
+        self.addresses = [f"{host}:{port}" for port in free_ports(2)]
+        self.start(*flags)
 
     def start(self, *flags):
         broker, http_address = self.addresses

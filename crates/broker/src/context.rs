@@ -109,7 +109,7 @@ impl Context {
                 Some(buffered.upgrade()?.store.buffer_cutter(from))
             }),
             fence: Box::new(move || {
-                fenced.upgrade().into_iter().for_each(|it| cluster::fence(&it))
+                fenced.upgrade().into_iter().for_each(|it| cluster::fence(&it.topics))
             }),
             shared: Arc::clone(&self.storage),
             meta: self.meta.clone(),

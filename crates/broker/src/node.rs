@@ -18,6 +18,7 @@ use crate::traces::Traces;
 use danube_catalog::change::{Change, Outcome};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
 use danube_catalog::{Catalog, Topic};
+use danube_core::intent::Persistence;
 use danube_core::{Fault, Incarnation, TopicName, WallMs};
 use danube_meta::Meta;
 use danube_store::Store;
@@ -32,6 +33,8 @@ const PUBLISH_BYTES_MAX: usize = 64 << 20;
 /// How long a call waits for a topic before it answers "try again". Official clients set no
 /// deadline of their own, so every call must end by itself.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the leader may take to say which topics there are.
+const LEARN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a broker listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,6 +146,21 @@ impl Node {
         let followed = followed.wait_for(|followed| *followed >= revision);
         if tokio::time::timeout(CALL_TIMEOUT, followed).await.is_err() {
             tracing::warn!(revision, "this broker does not yet work by a change of the catalog");
+        }
+    }
+
+    /// Whether another broker may serve a topic that this one's catalog calls its own.
+    pub(crate) fn may_have_lost(&self, topic: &Topic) -> bool {
+        self.brokers.is_some()
+            && topic.persistence() != Persistence::Wal
+            && self.storage.is_cut_off()
+    }
+
+    /// Asks the leader before this broker says that there is no such topic: another one may have made it a moment ago. Without a
+    /// quorum none was made, so that is not waited for long.
+    pub(crate) async fn learn_of(&self, name: &TopicName) {
+        if self.brokers.is_some() && self.meta.view().partitions(name).is_empty() {
+            let _ = tokio::time::timeout(LEARN_TIMEOUT, self.meta.catch_up()).await;
         }
     }
 

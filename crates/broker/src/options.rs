@@ -31,6 +31,8 @@ pub struct BrokerOptions {
     /// `host:port` under which clients reach `broker_addr` from where they are; the bound address
     /// when not given.
     pub advertised_addr: Option<String>,
+    /// Where clients connect instead, `host:port`: a proxy, or a port that is published. Other brokers do not go there.
+    pub connect_url: Option<String>,
     /// How it is one of a cluster; `None` for a broker that is alone.
     pub cluster: Option<ClusterOptions>,
     /// Whether the first producer of an unknown topic creates it; templates do so in any case.
@@ -154,6 +156,12 @@ pub struct Policies {
 }
 
 impl BrokerOptions {
+    /// Where clients connect, with scheme, if that is not where the broker is.
+    pub(crate) fn proxy(&self) -> Option<String> {
+        let scheme = if self.security.tls.is_some() { "https" } else { "http" };
+        self.connect_url.as_ref().map(|at| format!("{scheme}://{at}"))
+    }
+
     /// Where the journal lives.
     pub fn log_dir(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("wal"))
@@ -203,6 +211,7 @@ impl Default for BrokerOptions {
             admin_addr: None,
             http_addr: local(8080),
             advertised_addr: None,
+            connect_url: None,
             cluster: None,
             auto_create_topics: true,
             default_intent: None,

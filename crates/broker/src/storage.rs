@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch as watched};
 use tokio::task::AbortHandle;
 
@@ -31,10 +31,18 @@ const UNSHIPPED_MAX: Duration = Duration::from_secs(5);
 const BUFFERED_MAX: Duration = Duration::from_mins(1);
 /// Pause before it is tried once more to begin.
 const PAUSE: Duration = Duration::from_secs(5);
+/// How long the catalog may be silent after a fence.
+const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the catalog is asked once more.
 const REJOIN_PAUSE: Duration = Duration::from_millis(250);
+/// Pause between two copies of a catalog that other brokers have as well. An heir goes by its own, so no frame waits for one.
+const REPLICATED_PAUSE: Duration = Duration::from_secs(10);
 /// How long a broker that stops waits for the last of its log to arrive.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What is said while it is so.
+pub(crate) const CUT_OFF: &str =
+    "the other brokers have given this one up, and it cannot reach them; connect to another one";
 
 /// How it stands with the second home.
 #[derive(Default)]
@@ -60,6 +68,8 @@ enum State {
     Opening(Option<String>),
     /// The log goes there.
     Shipping(Live),
+    /// Others have fenced it, and cannot be asked which topics they have taken.
+    CutOff,
     /// It does no more, for good.
     Ended(String),
 }
@@ -126,6 +136,7 @@ impl Shared {
             },
             State::Opening(None) => return Ok(()),
             State::Opening(Some(why)) => why.clone(),
+            State::CutOff => return Err(Fault::retry(CUT_OFF)),
             State::Local => "it is not configured any more".to_owned(),
             State::Ended(why) => {
                 return Err(Fault::precondition(format!(
@@ -139,6 +150,11 @@ impl Shared {
              publish again in a moment, or see danube ctl cluster storage status",
             most.as_secs()
         )))
+    }
+
+    /// Whether its topics in shared storage may be served elsewhere, whatever its own catalog says.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        matches!(*self.state.lock(), State::CutOff)
     }
 
     fn check_buffer(&self) -> Result<(), Fault> {
@@ -165,6 +181,9 @@ impl Shared {
         match self.state.lock().clone() {
             State::Local => Standing { word: "local", ..Standing::default() },
             State::Opening(why) => Standing { word: "opening", why, ..Standing::default() },
+            State::CutOff => {
+                Standing { word: "opening", why: Some(CUT_OFF.into()), ..Standing::default() }
+            }
             State::Ended(why) => Standing { word: "ended", why: Some(why), ..Standing::default() },
             State::Shipping(live) => {
                 let shipped = *live.told.borrow();
@@ -272,7 +291,7 @@ pub(crate) struct Shipper {
     pub local_bytes_max: u64,
     /// Cuts the journal for a write buffer, from a frame on.
     pub buffer_cutter: Box<dyn Fn(u64) -> Option<Cutter> + Send + Sync>,
-    /// Has the log refuse writes to topics that failed over.
+    /// Stops the topics that have failed over, or may have.
     pub fence: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -305,13 +324,13 @@ impl Shipper {
                 tracing::warn!(
                     "the others had given this broker up and fenced its log; it begins another one"
                 );
+                self.reach_others(store).await;
                 continue;
             }
             if failed.is_final() {
                 tracing::error!(why, "the log is not shipped any more");
                 self.shared.set(State::Ended(why));
-                // Whoever waits was left to the next cutters, and is refused when they end.
-                drop((store(), (self.buffer_cutter)(0)));
+                self.refuse_waiting(store);
                 return std::future::pending().await;
             }
             tracing::warn!(why, "the log cannot be shipped; it is tried again");
@@ -343,6 +362,26 @@ impl Shipper {
             done = shipping.run(cutter, bases) => Ok(done?),
             never = buffering => match never {},
         }
+    }
+
+    /// Waits for the catalog after a fence. Silence alone may be a lost quorum, which stops no topic; together with a fence it
+    /// means that others go on without this broker, and its clients are sent away.
+    async fn reach_others(&self, store: &impl Fn() -> Option<(Cutter, Bases)>) {
+        while !matches!(tokio::time::timeout(REACH_TIMEOUT, self.meta.catch_up()).await, Ok(Ok(())))
+        {
+            if !self.shared.is_cut_off() {
+                tracing::error!("{CUT_OFF}");
+                self.shared.set(State::CutOff);
+            }
+            (self.fence)();
+            self.refuse_waiting(store);
+            tokio::time::sleep(REJOIN_PAUSE).await;
+        }
+    }
+
+    /// Whoever waited at a fence was left to the next cutters, and is refused when they end.
+    fn refuse_waiting(&self, store: &impl Fn() -> Option<(Cutter, Bases)>) {
+        drop((store(), (self.buffer_cutter)(0)));
     }
 
     /// To be called between the begin of a log and its first acknowledgement. An heir that has fenced the log before does not
@@ -411,16 +450,19 @@ impl Shipper {
 
 /// The catalog, for whoever goes on with the log.
 fn beside(meta: Meta) -> Beside {
-    let last: Mutex<Option<Arc<Catalog>>> = Mutex::default();
+    let last: Mutex<Option<(Arc<Catalog>, Instant)>> = Mutex::default();
     Arc::new(move |in_any_case| {
         let view = meta.view();
         let mut last = last.lock();
-        let is_same = last.as_ref().is_some_and(|last| Arc::ptr_eq(last, &view));
-        if is_same && !in_any_case {
+        let is_fresh = last.as_ref().is_some_and(|(last, at)| {
+            let is_replicated = view.brokers().nth(1).is_some();
+            Arc::ptr_eq(last, &view) || (is_replicated && at.elapsed() < REPLICATED_PAUSE)
+        });
+        if is_fresh && !in_any_case {
             return None;
         }
         let bytes = view.without_storage().encode();
-        *last = Some(view);
+        *last = Some((view, Instant::now()));
         Some(bytes)
     })
 }

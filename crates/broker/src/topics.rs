@@ -19,6 +19,7 @@ use crate::cluster::copies;
 use crate::cluster::transfer::Transfers;
 use crate::node::CALL_TIMEOUT;
 use crate::schema::Schemas;
+use crate::storage::CUT_OFF;
 use crate::topic::{Attached, Home, Route, TopicHandle, VolatileOffsets};
 use danube_catalog as catalog;
 use danube_catalog::change::CreateTopic;
@@ -56,6 +57,8 @@ pub(crate) struct Topics {
     /// Topics that expire, from the end of their actor on.
     unused: Arc<Mutex<Idle>>,
     resting: Arc<Resting>,
+    /// The first topic of which it is not known whether it is a bare branch, and those before it that may be.
+    bare: Mutex<(TopicId, Vec<TopicId>)>,
     pub(crate) transfers: Transfers,
 }
 
@@ -130,6 +133,7 @@ impl Topics {
             closing: Arc::default(),
             unused: Arc::default(),
             resting: Arc::default(),
+            bare: Mutex::new((TopicId(0), Vec::new())),
             transfers: Transfers::default(),
         })
     }
@@ -155,6 +159,9 @@ impl Topics {
             .ok_or_else(|| Fault::not_found(format!("topic number {id} was deleted")))?;
         if topic.owner != self.meta.node() {
             return Err(served_by(name, topic.owner));
+        }
+        if self.may_have_lost(topic) {
+            return Err(Fault::retry(format!("topic `{name}`: {CUT_OFF}")));
         }
         if self.transfers.has_stopped(id) {
             return Err(served_by(name, topic.goes_to()));
@@ -183,7 +190,10 @@ impl Topics {
     /// `NotFound` when the catalog has no such topic; `Retry` while the broker stops, and where an
     /// unload takes longer than a call may.
     pub(crate) async fn get(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
-        let id = self.known(name)?;
+        let id = match self.known(name) {
+            Ok(id) => id,
+            Err(_) => Box::pin(self.learn_of(name)).map(|()| self.known(name)).await?,
+        };
         self.load(id, name).await
     }
 
@@ -230,14 +240,23 @@ impl Topics {
 
     /// Has every branch of a topic begin with what it shares, before the log forgets that one.
     pub(crate) async fn finish_branches_of(&self, id: TopicId) -> Result<(), Fault> {
-        let view = self.meta.view();
-        let branches = view.topics().filter(|(_, it)| {
-            it.owner == self.meta.node() && it.branch_of.as_ref().is_some_and(|of| of.id == id)
-        });
-        for (_, branch) in branches {
-            self.branch(branch.id).await?;
+        for branch in self.bare_branches_of(id) {
+            self.branch(branch).await?;
         }
         Ok(())
+    }
+
+    /// Each topic is looked at once for this, however many topics leave the broker.
+    fn bare_branches_of(&self, source: TopicId) -> Vec<TopicId> {
+        let (next, bare) = &mut *self.bare.lock();
+        let view = self.meta.view();
+        let topic = |id: &TopicId| view.topic_by_id(*id).map(|(_, topic)| topic);
+        bare.extend(view.topics_from(std::mem::replace(next, view.next_topic())).map(|(id, _)| id));
+        bare.retain(|id| topic(id).is_some_and(|it| self.is_bare(it)));
+        let is_of_it = |id: &TopicId| {
+            topic(id).and_then(|it| it.branch_of.as_ref()).is_some_and(|of| of.id == source)
+        };
+        bare.iter().copied().filter(is_of_it).collect()
     }
 
     /// Has the log of a branch begin with what it shares, before anybody uses the topic.

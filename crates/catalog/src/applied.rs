@@ -49,13 +49,24 @@ pub enum ObjectKey {
     Tokens(PrincipalName),
     /// Where the log is stored beside the brokers' own disks.
     Storage,
+    /// What a load is, and whether topics move by it.
+    LoadManager,
     /// A broker of the cluster; never declared.
     Broker(NodeId),
 }
 
 /// Every [`ObjectKey::kind`] that a manifest can declare.
-pub const OBJECT_KINDS: [&str; 8] =
-    ["namespace", "schema", "template", "topic", "subscription", "role", "binding", "storage"];
+pub const OBJECT_KINDS: [&str; 9] = [
+    "namespace",
+    "schema",
+    "template",
+    "topic",
+    "subscription",
+    "role",
+    "binding",
+    "storage",
+    "load_manager",
+];
 
 impl ObjectKey {
     /// One of [`OBJECT_KINDS`], `tokens` or `broker`.
@@ -70,6 +81,7 @@ impl ObjectKey {
             ObjectKey::Binding(_) => "binding",
             ObjectKey::Tokens(_) => "tokens",
             ObjectKey::Storage => "storage",
+            ObjectKey::LoadManager => "load_manager",
             ObjectKey::Broker(_) => "broker",
         }
     }
@@ -77,6 +89,7 @@ impl ObjectKey {
     /// The format level that a broker must know to read it.
     pub(crate) fn level(&self) -> u32 {
         match self {
+            ObjectKey::LoadManager => 12,
             ObjectKey::Broker(_) => 11,
             ObjectKey::Storage => 9,
             ObjectKey::Role(_) | ObjectKey::Binding(_) | ObjectKey::Tokens(_) => 8,
@@ -96,7 +109,7 @@ impl ObjectKey {
             ObjectKey::Role(name) => name.to_string(),
             ObjectKey::Binding(key) => key.to_string(),
             ObjectKey::Tokens(subject) => subject.to_string(),
-            ObjectKey::Storage => "cluster".to_owned(),
+            ObjectKey::Storage | ObjectKey::LoadManager => "cluster".to_owned(),
             ObjectKey::Broker(node) => node.to_string(),
         }
     }
@@ -134,6 +147,7 @@ impl TryFrom<String> for ObjectKey {
             "binding" => BindingKey::parse(name).map(ObjectKey::Binding),
             "tokens" => PrincipalName::parse(name).map(ObjectKey::Tokens),
             "storage" if name == "cluster" => Ok(ObjectKey::Storage),
+            "load_manager" if name == "cluster" => Ok(ObjectKey::LoadManager),
             "broker" => {
                 name.parse().map(|node| ObjectKey::Broker(NodeId(node))).map_err(|_| malformed())
             }

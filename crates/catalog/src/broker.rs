@@ -36,6 +36,9 @@ pub struct Broker {
     pub log_opened: Incarnation,
     /// The format level that it knows.
     pub level: u32,
+    /// Whether it has so much more to do than others that new topics go to them. Level 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_busy: bool,
     /// How often failovers of its topics were begun.
     #[serde(default)]
     pub(crate) failovers: u64,
@@ -56,6 +59,16 @@ pub struct BrokerAddresses {
     pub http: String,
     /// For other brokers.
     pub raft: String,
+    /// Where clients connect instead of `broker`, with scheme.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
+}
+
+impl BrokerAddresses {
+    /// Where clients connect.
+    pub fn connect_url(&self) -> &str {
+        self.proxy.as_ref().unwrap_or(&self.broker)
+    }
 }
 
 /// Whether a broker takes topics.
@@ -148,6 +161,12 @@ impl Catalog {
         owners.next().or_else(|| self.least_loaded(None)).unwrap_or(proposer)
     }
 
+    /// The brokers that take topics of `from`, with how many each has.
+    pub(crate) fn takers(&self, from: NodeId) -> BTreeMap<NodeId, u64> {
+        let takers = self.brokers().filter(|(node, it)| it.takes_topics() && *node != from);
+        takers.map(|(node, _)| (node, self.topics_owned(node))).collect()
+    }
+
     /// Who is to get each of these topics of `from`: whoever has the fewest by then; partitions and their dead letters
     /// stay together. `None` where nobody takes any.
     pub fn heirs<'a>(
@@ -155,9 +174,7 @@ impl Catalog {
         from: NodeId,
         topics: impl Iterator<Item = &'a TopicName>,
     ) -> Option<Vec<NodeId>> {
-        let takers = self.brokers().filter(|(node, it)| it.takes_topics() && *node != from);
-        let mut owned: BTreeMap<_, _> =
-            takers.map(|(node, _)| (node, self.topics_owned(node))).collect();
+        let mut owned = self.takers(from);
         let mut together = BTreeMap::new();
         let heirs = topics.map(|name| {
             let heir = match together.entry(name.company()) {
@@ -173,11 +190,11 @@ impl Catalog {
         heirs.collect()
     }
 
-    /// The broker with the fewest topics of those that take some, beside `not`.
+    /// The broker with the fewest topics of those that take some, beside `not`; a busy one only where all are.
     pub(crate) fn least_loaded(&self, not: Option<NodeId>) -> Option<NodeId> {
         let takers =
             self.brokers().filter(|(node, broker)| broker.takes_topics() && Some(*node) != not);
-        takers.map(|(node, _)| node).min_by_key(|node| (self.topics_owned(*node), *node))
+        takers.min_by_key(|(node, it)| (it.is_busy, self.topics_owned(*node))).map(|(node, _)| node)
     }
 
     /// Gives a topic to `owner`, in a new epoch.

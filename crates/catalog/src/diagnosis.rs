@@ -120,7 +120,7 @@ impl Catalog {
             (0, Some(_)) => finding("Every topic goes on elsewhere when its broker is lost.", ""),
             (_, Some(_)) => finding(
                 format!(
-                    "One disk has the only copy of {}; nobody serves such a topic while its broker is away.",
+                    "Shared storage is not promised for {}: such a topic waits while its broker is away.",
                     topics(pinned)
                 ),
                 "danube ctl topics configure TOPIC --persistence wal_shipped",

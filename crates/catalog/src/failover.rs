@@ -65,11 +65,25 @@ impl Catalog {
         self.broker(broker)?.tails.get(&topic).copied()
     }
 
+    /// Whether a former owner may still have acknowledged messages of a topic, however empty it looks.
+    pub fn awaits_recovery(&self, topic: TopicId) -> bool {
+        let mut tails = self.brokers().filter_map(|(node, _)| self.tail(node, topic));
+        tails.any(|tail| tail.unshipped_from.is_some())
+    }
+
     /// The topics of `broker` that keep messages.
     fn kept_by(&self, broker: NodeId) -> impl Iterator<Item = Company<'_>> {
+        self.companies(broker).filter_map(|mut company| {
+            company.retain(|(_, topic)| !topic.is_free_to_go());
+            (!company.is_empty()).then_some(company)
+        })
+    }
+
+    /// All topics of `broker`.
+    pub(crate) fn companies(&self, broker: NodeId) -> impl Iterator<Item = Company<'_>> {
         let mut together: BTreeMap<TopicName, Company<'_>> = BTreeMap::new();
         for (name, topic) in self.topics() {
-            if topic.owner == broker && !topic.is_free_to_go() {
+            if topic.owner == broker {
                 together.entry(name.company()).or_default().push((name, topic));
             }
         }
@@ -88,7 +102,7 @@ impl Catalog {
             self.broker(failover.heir).is_some_and(Broker::takes_topics)
                 && failover.accepts_loss >= accepts_loss
         };
-        let (mut loads, mut plan) = (self.loads(), Vec::new());
+        let (mut loads, mut plan) = (self.takers(broker), Vec::new());
         for company in self.kept_by(broker).filter(is_meant) {
             let failovers = || company.iter().map(|(_, topic)| topic.failover);
             if failovers().all(|failover| failover.is_some_and(is_settled)) {

@@ -12,17 +12,18 @@
 //! times come from the command's stamp, numbers from the catalog's own counters.
 
 pub mod access;
+pub mod balance;
 pub mod change;
 pub mod manifest;
 pub mod security;
 pub mod settings;
 
 mod applied;
-mod balance;
 mod broker;
 mod diagnosis;
 mod document;
 mod failover;
+mod load_manager;
 mod namespace;
 mod overrides;
 mod snapshot;
@@ -39,10 +40,10 @@ pub use applied::{
     AppliedRecord, Fields, OBJECT_KINDS, OBJECTS_MAX, OWNER_LEN_MAX, OWNERS_MAX, ObjectKey,
     Objects, TRAIL_LEN_MAX, TrailLine,
 };
-pub use balance::Move;
 pub use broker::{BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState};
 pub use diagnosis::{Diagnosis, Finding, Presence};
 pub use failover::{Failover, Tail};
+pub use load_manager::{LoadManager, PROFILES, Rules, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};
 pub use storage::{Storage, StorageMode};
@@ -67,6 +68,7 @@ use danube_core::schema::SubjectName;
 use security::Security;
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::sync::Arc;
 use touched::Touched;
 
 /// A persistent map: a clone shares everything until one of the two changes.
@@ -125,6 +127,7 @@ pub struct Catalog {
     storage: Option<Storage>,
     write_buffer: Option<WriteBuffer>,
     brokers: Map<NodeId, Broker>,
+    load_manager: Arc<LoadManager>,
     /// How many topics each broker owns; follows from `topics`.
     owned: Map<NodeId, u64>,
     touched: Touched,
@@ -159,6 +162,7 @@ impl Default for Catalog {
             storage: None,
             write_buffer: None,
             brokers: Map::new_sync(),
+            load_manager: Arc::default(),
             owned: Map::new_sync(),
             touched: Touched::default(),
         }
@@ -357,6 +361,11 @@ impl Catalog {
     /// Where what was published is until the shared store has it, if anywhere.
     pub fn write_buffer(&self) -> Option<&WriteBuffer> {
         self.write_buffer.as_ref()
+    }
+
+    /// What was set for the load manager.
+    pub fn load_manager(&self) -> &LoadManager {
+        &self.load_manager
     }
 
     /// The subject called `name`, unless it has no version.

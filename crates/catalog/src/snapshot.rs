@@ -9,7 +9,8 @@ use super::applied::Applied;
 use super::namespace::limits_before_level_4;
 use super::touched::Touched;
 use super::{
-    Broker, Catalog, Map, Namespace, Storage, Subject, Template, Topic, WriteBuffer, too_new,
+    Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Topic, WriteBuffer,
+    too_new,
 };
 use crate::change::LEVEL;
 use crate::security::Security;
@@ -61,6 +62,9 @@ struct Snapshot {
     // And for level 11.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     brokers: Map<NodeId, Broker>,
+    // And for level 12.
+    #[serde(default, skip_serializing_if = "LoadManager::is_default")]
+    load_manager: LoadManager,
 }
 
 /// The namespaces with `policies` instead of their own.
@@ -123,6 +127,7 @@ impl Catalog {
             storage: self.storage.clone(),
             write_buffer: self.write_buffer.clone(),
             brokers: self.brokers.clone(),
+            load_manager: self.load_manager().clone(),
         };
         serde_json::to_vec(&snapshot).expect("plain data with text keys is JSON")
     }
@@ -194,6 +199,7 @@ impl Catalog {
             storage: read.storage,
             write_buffer: read.write_buffer,
             brokers: read.brokers,
+            load_manager: read.load_manager.into(),
             owned: owned.into_iter().collect(),
         })
     }

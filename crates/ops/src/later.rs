@@ -5,14 +5,11 @@
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command};
 
-const BALANCE: &str = "is not there yet: new topics go to the broker that has the fewest, and `danube ctl brokers rebalance` \
-                       moves others";
 const START: &str = "is configuration here: see `danube start --help`, and `danube ctl topics configure` \
                      for one topic";
 
 /// By noun.
 const LATER: &[(&str, &[&str], &str)] = &[
-    ("cluster", &["load-manager"], BALANCE),
     ("cluster", &["wal", "export-config"], START),
     (
         "",

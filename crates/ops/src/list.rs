@@ -93,6 +93,7 @@ pub static OPS: &[Op] = &[
     Op::of::<cluster::AddNode>(),
     Op::of::<cluster::PromoteNode>(),
     Op::of::<cluster::RemoveNode>(),
+    Op::of::<cluster::LoadManager>(),
     Op::of::<cluster::UpgradeStatus>(),
     Op::of::<cluster::FinalizeUpgrade>(),
     Op::of::<cluster::storage::Status>(),
@@ -262,7 +263,7 @@ mod tests {
     #[test]
     fn what_there_is_not_yet_says_what_there_is() {
         for (line, says) in [
-            (&["ctl", "cluster", "load-manager", "--rebalance"][..], "the fewest"),
+            (&["ctl", "cluster", "wal", "--clear-retention"][..], "topics configure"),
             (&["ctl", "serve", "--mode", "ui"], "console"),
         ] {
             let error = parse(line).expect_err("not yet").to_string();

@@ -68,7 +68,8 @@ impl Session {
         request
     }
 
-    async fn channel(&self) -> Result<Channel, OpError> {
+    /// The connection to the broker that is asked.
+    pub(crate) async fn channel(&self) -> Result<Channel, OpError> {
         let endpoint = self.endpoint.as_deref().unwrap_or_default();
         let connect = || channel::connect(endpoint, &self.credentials);
         self.channel.get_or_try_init(connect).await.cloned()

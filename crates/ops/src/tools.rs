@@ -79,6 +79,7 @@ const NAMED: &[Named] = &[
     (("cluster", "add-node"), "add_node", &[]),
     (("cluster", "promote-node"), "promote_node", &[]),
     (("cluster", "remove-node"), "remove_node", &[]),
+    (("cluster", "load-manager"), "configure_load_manager", &[]),
     (("cluster", "upgrade-status"), "get_upgrade_status", &[]),
     (("cluster", "finalize-upgrade"), "finalize_upgrade", &[]),
     (("cluster storage", "status"), "get_storage_status", &[]),

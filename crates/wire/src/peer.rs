@@ -4,6 +4,7 @@
 //! Law: a call is handed on once. Whoever gets one that was handed on answers it, also with "not here".
 
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use tonic::metadata::MetadataMap;
 
 /// Has a letter answered. At the port for brokers.
@@ -12,6 +13,10 @@ pub const ASK: &str = "/danube.peer.v1.Peer/Ask";
 pub const TAKE: &str = "/danube.peer.v1.Peer/Take";
 /// Has messages published that a broker has made of others. At the port for clients.
 pub const PUBLISH: &str = "/danube.peer.v1.Peer/Publish";
+/// Asks with an empty letter what a broker has to do. At the port for clients.
+pub const LOAD: &str = "/danube.peer.v1.Peer/Load";
+/// Asks the owner of a topic what only it knows. At the port for clients.
+pub const INSPECT: &str = "/danube.peer.v1.Peer/Inspect";
 /// Longest letter, in bytes: a part of a catalog, or the changes of a moment.
 pub const LETTER_LEN_MAX: usize = 64 << 20;
 
@@ -66,6 +71,40 @@ pub struct Copies {
     /// Whether a person has changed their payloads, which are then checked as those of any publish.
     #[prost(bool, tag = "4")]
     pub is_edited: bool,
+}
+
+/// A question to the owner of a topic.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Inspect {
+    /// The topic or topic partition.
+    #[prost(string, tag = "1")]
+    pub topic: String,
+    /// Where a new subscription is wanted to start; without it, where the topic has new ones start.
+    #[prost(string, optional, tag = "2")]
+    pub position: Option<String>,
+    /// Whether producers and subscriptions are wanted too.
+    #[prost(bool, tag = "3")]
+    pub with_clients: bool,
+}
+
+/// Its answer. Offsets and messages are 0 where the topic keeps nothing.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Inspected {
+    /// The offset of that position.
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// How many it keeps.
+    #[prost(uint64, tag = "2")]
+    pub messages: u64,
+    /// How many are attached.
+    #[prost(uint64, tag = "3")]
+    pub producers: u64,
+    /// Unfinished messages, by subscription.
+    #[prost(btree_map = "string, uint64", tag = "4")]
+    pub backlog: BTreeMap<String, u64>,
+    /// Connected consumers, by subscription.
+    #[prost(btree_map = "string, uint64", tag = "5")]
+    pub consumers: BTreeMap<String, u64>,
 }
 
 fn mark(metadata: &mut MetadataMap, name: &'static str) {

@@ -9,6 +9,7 @@
 
 use super::manifests::field;
 use super::storage;
+use crate::cluster::inspect;
 use crate::context::Context;
 use crate::guard::Caller;
 use danube_catalog::change::{
@@ -193,29 +194,25 @@ async fn busy(
             ObjectKey::Topic(topic) => {
                 let (mut messages, mut consumers, mut producers) = (0, 0, 0);
                 for partition in view.partitions(topic) {
-                    let found = context.topics.describe(&partition).await?;
-                    messages += found.next.0 - found.start.0;
-                    consumers += connected(found.subscriptions.iter());
+                    let found = inspect::usage(context, &partition).await?;
+                    messages += found.messages;
+                    consumers += found.consumers.values().sum::<u64>();
                     producers = producers.max(found.producers);
                 }
-                // Offsets of a topic that keeps nothing count what went by.
-                let keeps = manifest::fields(view, &object)
-                    .is_some_and(|fields| fields.get("delivery") == Some(&"Reliable".into()));
                 tell([
-                    (if keeps { messages } else { 0 }, "message"),
-                    (producers as u64, "producer"),
-                    (consumers as u64, "connected consumer"),
+                    (messages, "message"),
+                    (producers, "producer"),
+                    (consumers, "connected consumer"),
                 ])
             }
             ObjectKey::Subscription(topic, name) => {
                 let (mut backlog, mut consumers) = (0, 0);
                 for partition in view.partitions(topic) {
-                    let found = context.topics.describe(&partition).await?;
-                    let own = found.subscriptions.iter().filter(|known| known.name == *name);
-                    backlog += own.clone().map(|known| known.backlog).sum::<u64>();
-                    consumers += connected(own);
+                    let found = inspect::usage(context, &partition).await?;
+                    backlog += found.backlog.get(name.as_str()).unwrap_or(&0);
+                    consumers += found.consumers.get(name.as_str()).unwrap_or(&0);
                 }
-                tell([(backlog, "unfinished message"), (consumers as u64, "connected consumer")])
+                tell([(backlog, "unfinished message"), (consumers, "connected consumer")])
             }
             ObjectKey::Namespace(_)
             | ObjectKey::Schema(_)
@@ -224,18 +221,12 @@ async fn busy(
             | ObjectKey::Binding(_)
             | ObjectKey::Tokens(_)
             | ObjectKey::Broker(_)
+            | ObjectKey::LoadManager
             | ObjectKey::Storage => None,
         };
         busy.extend(why.map(|why| (object, why)));
     }
     Ok(busy)
-}
-
-fn connected<'a>(
-    subscriptions: impl Iterator<Item = &'a crate::topic::SubscriptionDescription>,
-) -> usize {
-    let consumers = subscriptions.flat_map(|known| &known.consumers);
-    consumers.filter(|consumer| consumer.connected).count()
 }
 
 /// What there is of these, in words; `None` for nothing.
@@ -325,7 +316,9 @@ async fn fill_starts(
             {
                 create.starts = super::starts(context, &create.topic, start).await?;
             }
-            Change::DeleteSubscription(delete) => delete.ends = super::ends(context, &delete.topic),
+            Change::DeleteSubscription(delete) => {
+                delete.ends = super::ends(context, &delete.topic).await?
+            }
             _ => {}
         }
     }

@@ -1,17 +1,17 @@
-//! How evenly topics are spread, and having them spread evenly.
+//! How evenly the load is spread, having it spread evenly, and the settings of the load manager.
 //!
 //! What this leaves to others: which topics to move (the catalog), and moving them.
 
 use super::cluster::clustered;
-use crate::clock::Clock;
+use crate::cluster::load;
 use crate::context::Context;
-use danube_catalog::change::AssignTopic;
+use crate::guard::Caller;
+use danube_catalog::LoadManager;
+use danube_catalog::balance::Scales;
+use danube_catalog::change::ConfigureLoadManager;
 use danube_core::Fault;
 use danube_wire::proto::danube_admin as proto;
-use futures::StreamExt;
 
-/// Changes of the catalog that are under way at a time.
-const ASSIGNED_AT_ONCE: usize = 64;
 /// Topics that one call moves at most.
 const MOVES_MAX: usize = 10_000;
 
@@ -20,30 +20,26 @@ pub(super) async fn show(
     _: proto::ClusterBalanceRequest,
 ) -> Result<proto::ClusterBalanceResponse, Fault> {
     clustered(context)?;
-    let loads = context.meta.view().loads();
-    let count = loads.len().max(1) as f64;
-    let of = || loads.values().map(|load| *load as f64);
-    let mean = of().sum::<f64>() / count;
-    let deviation = (of().map(|load| (load - mean).powi(2)).sum::<f64>() / count).sqrt();
-    let brokers = loads.iter().map(|(node, topics)| {
-        let load = *topics as f64;
-        proto::BrokerLoadInfo {
-            broker_id: node.0,
-            load,
-            topic_count: u32::try_from(*topics).unwrap_or(u32::MAX),
-            is_overloaded: load > mean + deviation,
-            is_underloaded: load < mean - deviation,
-        }
+    let (reports, view) = (load::reports(context).await, context.meta.view());
+    let scales = Scales::new(&view, &reports);
+    let (mean, deviation) = scales.spread();
+    let scores = || scales.loads.values().map(|load| load.score);
+    let brokers = scales.loads.iter().map(|(node, load)| proto::BrokerLoadInfo {
+        broker_id: node.0,
+        load: load.score,
+        topic_count: u32::try_from(load.topics).unwrap_or(u32::MAX),
+        is_overloaded: load.score > mean + deviation,
+        is_underloaded: load.score < mean - deviation,
     });
     Ok(proto::ClusterBalanceResponse {
-        coefficient_of_variation: if mean > 0.0 { deviation / mean } else { 0.0 },
+        coefficient_of_variation: scales.imbalance(),
         mean_load: mean,
-        max_load: of().fold(0.0, f64::max),
-        min_load: of().reduce(f64::min).unwrap_or_default(),
+        max_load: scores().fold(0.0, f64::max),
+        min_load: scores().reduce(f64::min).unwrap_or_default(),
         std_deviation: deviation,
-        broker_count: u32::try_from(loads.len()).unwrap_or(u32::MAX),
+        broker_count: u32::try_from(scales.loads.len()).unwrap_or(u32::MAX),
         brokers: brokers.collect(),
-        assignment_strategy: "fair".to_owned(),
+        assignment_strategy: view.load_manager().rules().assignment_strategy.to_owned(),
     })
 }
 
@@ -53,30 +49,57 @@ pub(super) async fn trigger(
 ) -> Result<proto::RebalanceResponse, Fault> {
     clustered(context)?;
     let most = request.max_moves.map_or(MOVES_MAX, |most| (most as usize).min(MOVES_MAX));
-    let plan = context.meta.view().plan_balance(most);
-    let mut answer = proto::RebalanceResponse { success: true, ..Default::default() };
-    if !request.dry_run {
-        let assign = plan.iter().map(|it| AssignTopic {
-            topic: it.topic,
-            epoch: it.epoch,
-            to: it.to,
-            is_free: false,
-        });
-        let assign: Vec<_> = assign.collect();
-        let assigned = assign.into_iter().map(|it| context.meta.propose(it, Clock::wall()));
-        let mut assigned = futures::stream::iter(assigned).buffer_unordered(ASSIGNED_AT_ONCE);
-        while let Some(outcome) = assigned.next().await {
-            // One that has gone or moved by itself is as good.
-            answer.moves_executed += u32::from(outcome.is_ok());
-        }
-    }
-    let proposed = plan.into_iter().map(|it| proto::ProposedMove {
-        topic_name: it.name.to_string(),
-        from_broker: it.from.0,
-        to_broker: it.to.0,
-        estimated_load: 1.0,
-        reason: it.reason,
+    let reports = load::reports(context).await;
+    let plan = Scales::new(&context.meta.view(), &reports).plan(most, |_| true);
+    let begun = if request.dry_run { 0 } else { load::begin(context, &plan).await };
+    let proposed = plan.iter().flat_map(|it| {
+        it.topics.iter().map(|(name, assign)| proto::ProposedMove {
+            topic_name: name.to_string(),
+            from_broker: it.from.0,
+            to_broker: assign.to.0,
+            estimated_load: it.weight / it.topics.len() as f64,
+            reason: it.reason.clone(),
+        })
     });
-    answer.proposed_moves = proposed.collect();
-    Ok(answer)
+    Ok(proto::RebalanceResponse {
+        success: true,
+        moves_executed: u32::try_from(begun).unwrap_or(u32::MAX),
+        proposed_moves: proposed.collect(),
+        ..Default::default()
+    })
+}
+
+/// What is not given stays as it is. The message is all that holds then, as JSON.
+pub(super) async fn configure(
+    context: &Context,
+    caller: Caller,
+    given: proto::ConfigureLoadManagerRequest,
+) -> Result<proto::ConfigureLoadManagerResponse, Fault> {
+    clustered(context)?;
+    let view = context.meta.view();
+    let now = view.load_manager().clone();
+    let mut blacklist_topics =
+        if given.replace_blacklist { Vec::new() } else { now.blacklist_topics };
+    blacklist_topics.retain(|known| !given.blacklist_topics.contains(known));
+    blacklist_topics.extend(given.blacklist_topics);
+    let set = LoadManager {
+        assignment_strategy: given.assignment_strategy.or(now.assignment_strategy),
+        load_report_interval_seconds: given
+            .load_report_interval_seconds
+            .or(now.load_report_interval_seconds),
+        rebalance: given.rebalancing_enabled.or(now.rebalance),
+        profile: given.rebalancing_profile.or(now.profile),
+        check_interval_seconds: given.check_interval_seconds.or(now.check_interval_seconds),
+        max_moves_per_hour: given.max_moves_per_hour.or(now.max_moves_per_hour),
+        cooldown_seconds: given.cooldown_seconds.or(now.cooldown_seconds),
+        min_brokers: given.min_brokers_for_rebalance.or(now.min_brokers),
+        min_topic_age_seconds: given.min_topic_age_seconds.or(now.min_topic_age_seconds),
+        topic_move_cooldown_seconds: now.topic_move_cooldown_seconds,
+        blacklist_topics,
+    };
+    let message = serde_json::json!(set.rules()).to_string();
+    if set != *view.load_manager() {
+        context.change_by(ConfigureLoadManager { set }, caller.by("")).await?;
+    }
+    Ok(proto::ConfigureLoadManagerResponse { success: true, message })
 }

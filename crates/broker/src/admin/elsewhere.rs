@@ -1,4 +1,4 @@
-//! What needs other brokers, or is not there yet.
+//! Official calls for what is set up elsewhere here.
 //!
 //! Law: whoever asks is told what works instead; only what is already as asked is answered with yes.
 
@@ -8,18 +8,6 @@ use danube_wire::proto::danube_admin as proto;
 
 fn unsupported<T>(why: &str) -> Result<T, Fault> {
     Err(Fault::new(FaultKind::Unsupported, why))
-}
-
-pub(super) async fn cluster<R, T>(context: &Context, _: R) -> Result<T, Fault> {
-    if context.brokers.is_none() {
-        return unsupported(
-            "this broker runs in standalone mode, a cluster of one; there is nothing to move",
-        );
-    }
-    unsupported(
-        "topics do not move by themselves in this version: new ones go to the broker that has the fewest, and danube \
-         ctl brokers rebalance moves others",
-    )
 }
 
 pub(super) async fn wal(

@@ -40,6 +40,7 @@ mod unload_topic;
 mod write_buffer;
 
 use crate::answer::{attributed, gathered, unary};
+use crate::cluster::inspect;
 use crate::context::Context;
 use crate::schema;
 use danube_core::{Delivery, Fault, NamespaceName, Offset, Position, TopicName};
@@ -91,7 +92,7 @@ impl ClusterAdmin for Admin {
     unary!("ClusterAdmin", get_object_store_config, storage::object_store, proto::Empty => proto::GetObjectStoreConfigResponse);
     attributed!("ClusterAdmin", configure_write_buffer, write_buffer::configure, proto::ConfigureWriteBufferRequest => proto::ConfigureWriteBufferResponse);
     unary!("ClusterAdmin", configure_wal_retention, elsewhere::wal, proto::ConfigureWalRetentionRequest => proto::ConfigureWalRetentionResponse);
-    unary!("ClusterAdmin", configure_load_manager, elsewhere::cluster, proto::ConfigureLoadManagerRequest => proto::ConfigureLoadManagerResponse);
+    attributed!("ClusterAdmin", configure_load_manager, balance::configure, proto::ConfigureLoadManagerRequest => proto::ConfigureLoadManagerResponse);
     unary!("ClusterAdmin", export_cluster_config, elsewhere::export, proto::ExportClusterConfigRequest => proto::ExportClusterConfigResponse);
     attributed!("ClusterAdmin", plan_desired_state, desired_state::plan, proto::PlanDesiredStateRequest => proto::PlanDesiredStateResponse);
     attributed!("ClusterAdmin", apply_desired_state, desired_state::apply, proto::ApplyDesiredStateRequest => proto::ApplyDesiredStateResponse);
@@ -191,14 +192,11 @@ fn existing_namespace(context: &Context, name: &str) -> Result<NamespaceName, Fa
 }
 
 /// Where the partitions of `topic` end now that keep something.
-fn ends(context: &Context, topic: &TopicName) -> BTreeMap<TopicName, Offset> {
-    let view = context.meta.view();
-    let partitions = view.partitions(topic).into_iter().filter_map(|partition| {
-        let known = view.topic(&partition).filter(|known| known.delivery == Delivery::Reliable)?;
-        let end = context.store.topic(known.id, known.epoch).bounds().next;
-        Some((partition, end))
-    });
-    partitions.collect()
+async fn ends(context: &Context, topic: &TopicName) -> Result<BTreeMap<TopicName, Offset>, Fault> {
+    match context.meta.view().partitions(topic).is_empty() {
+        true => Ok(BTreeMap::new()),
+        false => starts(context, topic, Some(Position::Latest)).await,
+    }
 }
 
 /// The offsets that a new subscription of `topic` starts at, by partition: at `position`, or where the
@@ -211,17 +209,10 @@ async fn starts(
     let view = context.meta.view();
     let mut starts = BTreeMap::new();
     for partition in context.partitions(topic)? {
-        let Some(known) = view.topic(&partition) else { continue };
-        if known.delivery == Delivery::NonReliable {
-            continue;
+        if view.topic(&partition).is_some_and(|known| known.delivery == Delivery::Reliable) {
+            let offset = inspect::offset(context, &partition, position).await?;
+            starts.insert(partition, offset);
         }
-        let log = crate::scan::log_of(context, &partition, known)?;
-        let wanted = match position {
-            Some(position) => crate::scan::locate(&log, position).await?,
-            None => context.topics.start(&partition).unwrap_or_default(),
-        };
-        let bounds = log.bounds();
-        starts.insert(partition, wanted.clamp(bounds.start, bounds.next));
     }
     Ok(starts)
 }

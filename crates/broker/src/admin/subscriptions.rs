@@ -36,7 +36,7 @@ pub(super) async fn delete(
     let change = Change::DeleteSubscription(DeleteSubscription {
         topic: topic.clone(),
         subscription: subscription.clone(),
-        ends: super::ends(context, &topic),
+        ends: super::ends(context, &topic).await?,
     });
     context.change_by(change, caller.by("")).await?;
     tracing::info!(%topic, %subscription, "removed");

@@ -26,9 +26,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// Topics that are copied at a time, each with its partitions and dead letters, and the bytes of a part of one.
+/// Topics that are copied at a time, each with its partitions and dead letters.
 const COPIES_MAX: usize = 256;
-const PART_BYTES: usize = 256 << 10;
+/// Bytes that they have in memory together, and each at most.
+const COPIED_BYTES_MAX: usize = 64 << 20;
+const PART_BYTES_MAX: usize = 4 << 20;
 
 /// A topic that this broker is to take over, as it was before the fence.
 #[derive(Clone)]
@@ -111,6 +113,8 @@ struct Restored {
     log: Store,
     /// Whether the store has a log of it at all.
     was_shipped: bool,
+    /// What is copied of a topic at once.
+    part_bytes: usize,
 }
 
 impl Restored {
@@ -134,7 +138,12 @@ impl Restored {
         let options =
             StoreOptions { background: false, ..StoreOptions::new(dir, topics.incarnation) };
         let log = Store::open_on(Arc::new(disk), options, &mut |_| {});
-        Ok(Restored { log: log.map_err(|error| Fault::retry(error.to_string()))?, was_shipped })
+        let part_bytes = PART_BYTES_MAX.min(COPIED_BYTES_MAX / orphans.len().clamp(1, COPIES_MAX));
+        Ok(Restored {
+            log: log.map_err(|error| Fault::retry(error.to_string()))?,
+            was_shipped,
+            part_bytes,
+        })
     }
 
     /// Each topic is served as soon as it is copied, so that a long one does not hold up the others.
@@ -182,7 +191,7 @@ impl Restored {
         let (mut at, end) = (first_needed(topics, &from), from.bounds().next);
         let mut last = Vec::new();
         while at < end {
-            let Copied { frames, next } = copy(&from, at, PART_BYTES).await?;
+            let Copied { frames, next } = copy(&from, at, self.part_bytes).await?;
             // The last part shares its sync with the state.
             if next < end {
                 paste(&to, frames.into()).await?

@@ -7,9 +7,11 @@
 //! Law: a call is answered or refused within its time, and so many wait at most. One whose broker died under it is made
 //! again, so that a message may come twice, and never not at all.
 
+use super::load::Meter;
 use crate::guard::{self, Names};
 use crate::node::Node;
 use crate::options::BrokerOptions;
+use crate::storage::CUT_OFF;
 use bytes::Bytes;
 use danube_catalog::access::{Access, Resource};
 use danube_catalog::{Catalog, Topic};
@@ -56,6 +58,8 @@ pub(crate) struct Brokers {
     connector: Connector,
     channels: Mutex<HashMap<String, Channel>>,
     held: Semaphore,
+    /// For what this broker reports to them.
+    pub(super) meter: Meter,
 }
 
 /// Brokers that do not answer for their topics, so that whoever was asked does.
@@ -78,7 +82,12 @@ impl Brokers {
     /// A sentence: a certificate cannot be read.
     pub(crate) fn new(options: &BrokerOptions) -> Result<Brokers, String> {
         let connector = super::for_clients(options)?;
-        Ok(Brokers { connector, channels: Mutex::default(), held: Semaphore::new(HELD_MAX) })
+        Ok(Brokers {
+            connector,
+            channels: Mutex::default(),
+            held: Semaphore::new(HELD_MAX),
+            meter: Meter::default(),
+        })
     }
 
     /// A client of the broker at `url`.
@@ -124,7 +133,11 @@ impl Place {
     fn of_topic(node: &Node, view: &Catalog, topic: &Topic, path: &str) -> Place {
         let owner = topic.owner;
         if owner == node.meta.node() {
-            return Place::Here;
+            return if node.may_have_lost(topic) {
+                Place::Nowhere(CUT_OFF.into())
+            } else {
+                Place::Here
+            };
         }
         if let Some(why) = view.why_away(topic, crate::clock::Clock::wall()) {
             return Place::Nowhere(why);
@@ -265,6 +278,13 @@ fn route<'a>(
     Box::pin(async move {
         let was_handed_on = was_handed_on(call.beside().0);
         let until = Instant::now() + HOLD;
+        let (view, (metadata, extensions)) = (node.meta.view(), call.beside());
+        if let Some(name) = call.about(&view).filter(|name| view.topic(name).is_none())
+            && guard::known(node, metadata, extensions).is_ok()
+        {
+            node.learn_of(&name).await;
+        }
+        drop(view);
         loop {
             let view = node.meta.view();
             let about = call.about(&view);
@@ -301,7 +321,6 @@ fn route<'a>(
                     return Err(status);
                 }
                 (Place::There(owner, url), Some(name)) => {
-                    let (metadata, extensions) = call.beside();
                     guard::known(node, metadata, extensions).map_err(|it| to_status(&it))?;
                     let answer = async {
                         let mut client = brokers.client(&url).await?;

@@ -12,7 +12,9 @@ pub(crate) mod copies;
 pub(crate) mod drain;
 mod failover;
 pub(crate) mod gateway;
+pub(crate) mod inspect;
 mod letters;
+pub(crate) mod load;
 mod lobby;
 pub(crate) mod peers;
 mod recover;
@@ -21,6 +23,7 @@ pub(crate) mod transfer;
 mod watch;
 
 pub(crate) use gateway::Brokers;
+pub(crate) use letters::BROKER;
 pub(crate) use recover::fence;
 pub(crate) use watch::back;
 
@@ -56,8 +59,12 @@ pub(crate) fn start(topics: &Arc<Topics>) {
         return;
     }
     let of = || Arc::clone(topics);
-    for work in [watch::run(of()).boxed(), failover::run(of()).boxed(), recover::run(of()).boxed()]
-    {
+    for work in [
+        watch::run(of()).boxed(),
+        failover::run(of()).boxed(),
+        recover::run(of()).boxed(),
+        load::run(of()).boxed(),
+    ] {
         tokio::spawn(topics.stopping.clone().run_until_cancelled_owned(work));
     }
 }
@@ -136,7 +143,13 @@ pub(crate) async fn register(
         Some(_) => url(at.admin.port()),
         None => broker.to_owned(),
     };
-    let at = BrokerAddresses { broker: broker.to_owned(), admin, http: url(at.http.port()), raft };
+    let at = BrokerAddresses {
+        broker: broker.to_owned(),
+        admin,
+        http: url(at.http.port()),
+        raft,
+        proxy: options.proxy(),
+    };
     let register = RegisterBroker { at, level: LEVEL, drained: cluster.join };
     meta.propose(register, Clock::wall()).await?;
     drain::resume(meta).await

@@ -1,13 +1,14 @@
-//! What a broker asks of another one in its own name, at the port for clients: to take a log, or copies of messages.
+//! What a broker asks of another one in its own name, at the port for clients: to take a log, or copies of messages, or to
+//! tell of a topic, or of its load.
 //!
 //! Law: where tokens are asked for, only brokers are answered; and no call outlasts the broker that it went to.
 
-use super::{copies, letters, transfer};
+use super::{copies, inspect, letters, load, transfer};
 use crate::clock::Clock;
 use crate::node::Node;
 use crate::topics::Topics;
 use danube_core::{Fault, NodeId};
-use danube_wire::peer::{Letter, PUBLISH, TAKE};
+use danube_wire::peer::{INSPECT, LOAD, Letter, PUBLISH, TAKE};
 use danube_wire::status::to_status;
 use danube_wire::unary::Message;
 use futures::future::BoxFuture;
@@ -26,6 +27,8 @@ pub(crate) fn serve(topics: &Arc<Topics>) -> axum::Router {
     }
     route(topics, TAKE, |topics, part| transfer::take(topics, part).map_ok(done).boxed())
         .merge(route(topics, PUBLISH, |topics, it| copies::take(topics, it).map_ok(done).boxed()))
+        .merge(route(topics, LOAD, |topics, it| load::tell(topics, it).boxed()))
+        .merge(route(topics, INSPECT, |topics, it| inspect::tell(topics, it).boxed()))
 }
 
 fn route<R: Message + Default + 'static, T: Message + 'static>(

@@ -7,11 +7,11 @@
 use super::transfer::{first_needed, forget_foreign};
 use super::{AGAIN, copies};
 use crate::clock::Clock;
-use crate::node::Node;
 use crate::scan;
 use crate::topics::Topics;
 use danube_catalog::change::ForgetTails;
 use danube_catalog::{Catalog, Tail};
+use danube_core::ownership::Drain;
 use danube_core::{Fault, NodeId, Offset, TopicId};
 use danube_store::ReadLimit;
 use danube_wire::peer::Copies;
@@ -28,11 +28,17 @@ fn tails(view: &Catalog, node: NodeId) -> impl Iterator<Item = (TopicId, Tail)> 
     view.broker(node).into_iter().flat_map(|me| &me.tails).map(|(id, tail)| (*id, *tail))
 }
 
-/// Has the log refuse writes to topics that failed over, also those that wait for the shared store.
-pub(crate) fn fence(node: &Node) {
-    let view = node.meta.view();
-    for (_, topic) in tails(&view, node.meta.node()).filter_map(|(id, _)| view.topic_by_id(id)) {
-        node.store.topic(topic.id, topic.epoch);
+/// Has the log refuse writes to topics that failed over, also those that wait for the shared store; and ends those of which
+/// that is not known.
+pub(crate) fn fence(topics: &Arc<Topics>) {
+    let view = topics.meta.view();
+    for (_, topic) in tails(&view, topics.meta.node()).filter_map(|(id, _)| view.topic_by_id(id)) {
+        topics.store.topic(topic.id, topic.epoch);
+    }
+    let doubted = view.topics().filter(|(_, topic)| topics.may_have_lost(topic));
+    for id in doubted.map(|(_, topic)| topic.id).filter(|id| topics.if_loaded(*id).is_some()) {
+        let topics = Arc::clone(topics);
+        tokio::spawn(async move { topics.drain(id, Drain::Unload).await });
     }
 }
 

@@ -7,16 +7,17 @@
 
 use crate::clock::Clock;
 use crate::topics::Topics;
-use danube_catalog::Catalog;
-use danube_catalog::change::{LEVEL, LoseBroker, RegisterBroker};
-use danube_core::Fault;
+use danube_catalog::change::{LEVEL, LOSE_TOPICS_MAX, LoseBroker, Outcome, RegisterBroker};
+use danube_core::{Fault, NodeId};
 use danube_meta::{Member, Meta};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// How often somebody looks.
 const LOOK: Duration = Duration::from_millis(100);
+/// Once in so many looks all topics of those who are away are looked at: an heir may have gone, or come.
+const LOOKS_FOR_ORPHANS: u32 = 20;
 /// A broker that was not heard of for so long is away.
 const SILENT_MS: u64 = 5_000;
 /// The same where so many connections in a row were refused.
@@ -27,42 +28,43 @@ const REFUSED: u32 = 3;
 pub(super) async fn run(topics: Arc<Topics>) {
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut settled = Weak::new();
-    loop {
+    for count in (0..LOOKS_FOR_ORPHANS).cycle() {
         looks.tick().await;
-        if let Err(fault) = look(&topics.meta, &mut settled).await {
+        if let Err(fault) = look(&topics.meta, count == 0).await {
             tracing::debug!(%fault, "who is away is not known at the moment");
         }
     }
 }
 
-/// `settled` is the last catalog in which no topic lacked an heir: to find that out, all of them are looked at.
-async fn look(meta: &Meta, settled: &mut Weak<Catalog>) -> Result<(), Fault> {
+async fn look(meta: &Meta, for_orphans: bool) -> Result<(), Fault> {
     let view = meta.view();
     if view.broker(meta.node()).is_some_and(|me| me.away_since.is_some()) {
         tracing::warn!("the others had given this broker up; it is back");
         return back(meta).await;
     }
-    let Some(members) = meta.led_members().await? else { return Ok(()) };
-    let is_settled = settled.ptr_eq(&Arc::downgrade(&view));
-    for broker in members.iter().filter(|member| is_away(member)).map(|member| member.node) {
-        match view.broker(broker).map(|known| known.away_since) {
-            Some(None) => {
-                tracing::warn!(%broker, "nothing is heard of a broker; others serve what they can of its topics");
-            }
-            Some(Some(_)) if !is_settled && view.has_orphans(broker) => {}
-            _ => continue,
+    for broker in away(meta).await? {
+        let is_news = view.broker(broker).is_some_and(|known| known.away_since.is_none());
+        if !(is_news || (for_orphans && view.has_orphans(broker))) {
+            continue;
         }
-        meta.propose(LoseBroker { broker }, Clock::wall()).await?;
-    }
-    // A new leader has not given up yet whom the one before had.
-    let is_doubted = |member: &Member| {
-        !is_away(member) && view.broker(member.node).is_some_and(|it| it.away_since.is_some())
-    };
-    if !members.iter().any(is_doubted) {
-        *settled = Arc::downgrade(&view);
+        // A leader that was frozen has heard of nobody, and does not know yet that it is none any more.
+        meta.catch_up().await?;
+        if !away(meta).await?.contains(&broker) {
+            continue;
+        }
+        tracing::warn!(%broker, "nothing is heard of a broker; others serve what they can of its topics");
+        while let Outcome::BrokerChanged { moved } =
+            meta.propose(LoseBroker { broker }, Clock::wall()).await?
+            && moved as usize >= LOSE_TOPICS_MAX
+        {}
     }
     Ok(())
+}
+
+/// Of whom nothing is heard; nobody, unless this broker leads.
+async fn away(meta: &Meta) -> Result<Vec<NodeId>, Fault> {
+    let members = meta.led_members().await?.into_iter().flatten();
+    Ok(members.filter(is_away).map(|member| member.node).collect())
 }
 
 fn is_away(member: &Member) -> bool {
@@ -78,7 +80,6 @@ pub(crate) async fn back(meta: &Meta) -> Result<(), Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use danube_core::NodeId;
 
     #[test]
     fn a_process_that_has_ended_is_away_sooner_than_a_machine_that_is_silent() {

@@ -7,6 +7,7 @@
 
 use crate::context::Context;
 use crate::guard::{Question, admit};
+use crate::storage::CUT_OFF;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
@@ -35,7 +36,8 @@ async fn ready(State(context): State<Arc<Context>>) -> impl IntoResponse {
     if context.stopping.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned());
     }
-    match context.log_failing() {
+    let cut_off = || context.storage.is_cut_off().then(|| CUT_OFF.to_owned());
+    match context.log_failing().or_else(cut_off) {
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         None => (StatusCode::OK, "ready\n".to_owned()),
     }

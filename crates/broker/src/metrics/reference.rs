@@ -43,9 +43,9 @@ and whoever has no Prometheus. A series is there from its first change on.
 const TAIL: &str = "
 ## Names of the existing product that are not here
 
-They have nothing to count on one broker: `danube_client_redirects_total`, `danube_rebalancing_*`,
-`danube_cluster_imbalance_cv` (no other brokers), `danube_authz_*` (no access rights yet),
-`danube_cloud_*`, `danube_handoff_*`, `danube_durable_history_*` (no durable tier yet).
+These are not counted: `danube_client_redirects_total`, `danube_rebalancing_*`,
+`danube_cluster_imbalance_cv` (`danube ctl brokers balance` and `moves` tell that), `danube_authz_*`,
+`danube_cloud_*`, `danube_handoff_*`, `danube_durable_history_*` (`danube ctl cluster storage status` does).
 `danube_wal_flush_total` and `danube_wal_flush_latency_ms` have no label `topic`, since one group
 commit serves all topics; `danube_wal_reads_total` takes the place of `danube_wal_reader_create_total`,
 since readers are not made but asked.

@@ -21,18 +21,19 @@ pub(super) async fn call(
     caller: Caller,
     request: proto::TopicLookupRequest,
 ) -> Result<proto::TopicLookupResponse, Fault> {
-    let answer = |response_type: LookupType, url: String| proto::TopicLookupResponse {
-        request_id: request.request_id,
-        response_type: response_type.into(),
-        connect_url: url.clone(),
-        broker_url: url,
-        proxy: false,
+    let answer = |response_type: LookupType, broker_url: String, proxy: Option<String>| {
+        let connect_url = proxy.unwrap_or_else(|| broker_url.clone());
+        let (request_id, response_type) = (request.request_id, response_type.into());
+        let proxy = connect_url != broker_url;
+        proto::TopicLookupResponse { request_id, response_type, connect_url, broker_url, proxy }
     };
-    let here = || answer(LookupType::Connect, context.broker_url().to_owned());
+    let here =
+        || answer(LookupType::Connect, context.broker_url().to_owned(), context.options.proxy());
     if caller.is_native && request.topic.contains('*') {
         return Ok(here());
     }
     let topic = TopicName::parse(&request.topic)?;
+    context.learn_of(&topic).await;
     let view = context.meta.view();
     if view.usable(&topic).is_empty() {
         return Err(Fault::not_found(format!(
@@ -44,7 +45,10 @@ pub(super) async fn call(
     }
     match Place::of(context, &view, &topic, PATH) {
         Place::Here => Ok(here()),
-        Place::There(_, url) => Ok(answer(LookupType::Redirect, url)),
+        Place::There(owner, url) => {
+            let proxy = view.broker(owner).and_then(|owner| owner.at.proxy.clone());
+            Ok(answer(LookupType::Redirect, url, proxy))
+        }
         Place::Nowhere(why) => Err(Fault::retry(format!("topic `{topic}` is not served: {why}"))),
     }
 }
@@ -52,7 +56,8 @@ pub(super) async fn call(
 /// Names the brokers of the cluster beside an answer, so that a native client has somebody to ask when this one is gone.
 pub(super) fn with_brokers<T>(context: &Context, mut answer: Response<T>) -> Response<T> {
     let view = context.meta.view();
-    let urls: Vec<&str> = view.brokers().take(NAMED_MAX).map(|(_, it)| &*it.at.broker).collect();
+    let urls: Vec<&str> =
+        view.brokers().take(NAMED_MAX).map(|(_, it)| it.at.connect_url()).collect();
     if let (false, Ok(urls)) = (urls.is_empty(), urls.join(",").parse()) {
         answer.metadata_mut().insert(BROKERS, urls);
     }

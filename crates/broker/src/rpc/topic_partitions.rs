@@ -14,6 +14,7 @@ pub(super) async fn call(
     request: proto::TopicLookupRequest,
 ) -> Result<proto::TopicPartitionsResponse, Fault> {
     let topic = TopicName::parse(&request.topic)?;
+    context.learn_of(&topic).await;
     let partitions = context.meta.view().usable(&topic);
     Ok(proto::TopicPartitionsResponse {
         request_id: request.request_id,

@@ -143,7 +143,10 @@ impl TopicHandle {
         // Before the entrance lets it pass: who closes that waits for all that passed.
         let write = shared.topic.writes.token();
         let level = shared.topic.persistence();
-        if let Err(fault) = shared.home.storage.check(level) {
+        // Who publishes to a topic that has ended here is to look for it elsewhere, and not to wait for the store.
+        if let Err(fault) = shared.home.storage.check(level)
+            && !shared.entrance.is_closed()
+        {
             let why =
                 Fault::new(fault.kind, format!("topic `{}`: {}", shared.topic.name, fault.message));
             (batch.done)(Err(BatchFault::Fault(why)));

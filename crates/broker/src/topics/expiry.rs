@@ -135,6 +135,7 @@ impl Topics {
         let mut partitions = partitions.iter().filter_map(|name| Some((name, view.topic(name)?)));
         partitions.all(|(name, topic)| {
             topic.owner == self.meta.node()
+                && !view.awaits_recovery(topic.id)
                 && !self.is_wanted(topic.id)
                 && !self.has_waiting(name, topic)
                 && !self.is_unheard(topic)

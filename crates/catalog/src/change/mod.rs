@@ -16,6 +16,7 @@ mod apply_steps;
 mod assign_topic;
 mod attach_consumer;
 mod branch_topic;
+mod configure_load_manager;
 mod configure_storage;
 mod configure_topic;
 mod configure_topic_schema;
@@ -43,6 +44,7 @@ mod register_schema;
 mod release_topic;
 mod remove_broker;
 mod revoke_subject;
+mod set_broker_busy;
 mod set_broker_state;
 mod set_compatibility;
 mod set_dispatch_config;
@@ -63,6 +65,7 @@ pub use apply_steps::{APPLY_STEPS_MAX, ApplyStep, ApplySteps, StepResult};
 pub use assign_topic::AssignTopic;
 pub use attach_consumer::{AttachConsumer, KEY_FILTER_LEN_MAX, KEY_FILTERS_MAX};
 pub use branch_topic::BranchTopic;
+pub use configure_load_manager::ConfigureLoadManager;
 pub use configure_storage::ConfigureStorage;
 pub use configure_topic::ConfigureTopic;
 pub use configure_topic_schema::ConfigureTopicSchema;
@@ -90,6 +93,7 @@ pub use register_schema::{DESCRIPTION_LEN_MAX, LABEL_LEN_MAX, RegisterSchema, TA
 pub use release_topic::ReleaseTopic;
 pub use remove_broker::RemoveBroker;
 pub use revoke_subject::RevokeSubject;
+pub use set_broker_busy::SetBrokerBusy;
 pub use set_broker_state::SetBrokerState;
 pub use set_compatibility::SetCompatibility;
 pub use set_dispatch_config::{SetDispatchConfig, UNACKED_MESSAGES_MAX};
@@ -112,7 +116,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The highest format level that this version can apply.
-pub const LEVEL: u32 = 11;
+pub const LEVEL: u32 = 12;
 
 /// What the proposer stamped on a command, so that nobody reads a clock while applying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -286,6 +290,10 @@ pub enum Change {
     ForceMove(ForceMove),
     /// Raises the format level of a cluster. Level 11.
     FinalizeUpgrade(FinalizeUpgrade),
+    /// Says what a broker's load is, and whether topics move by it. Level 12.
+    ConfigureLoadManager(ConfigureLoadManager),
+    /// Says whether a broker has much more to do than others. Level 12.
+    SetBrokerBusy(SetBrokerBusy),
 }
 
 impl Change {
@@ -364,6 +372,7 @@ impl Change {
             | Change::ForceMove(_)
             | Change::FinalizeUpgrade(_)
             | Change::RemoveBroker(_) => 11,
+            Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
         }
     }
 
@@ -410,6 +419,8 @@ impl Change {
             Change::SetBrokerState(_) => set_broker_state::OUTCOMES,
             Change::LoseBroker(_) => lose_broker::OUTCOMES,
             Change::RemoveBroker(_) => remove_broker::OUTCOMES,
+            Change::SetBrokerBusy(_) => set_broker_busy::OUTCOMES,
+            Change::ConfigureLoadManager(_) => configure_load_manager::OUTCOMES,
             Change::FinalizeUpgrade(_) => finalize_upgrade::OUTCOMES,
             Change::ForceMove(_) => force_move::OUTCOMES,
             Change::ForgetTails(_) => forget_tails::OUTCOMES,
@@ -471,7 +482,9 @@ impl Change {
             | Change::TakeOver(_)
             | Change::ForgetTails(_)
             | Change::FinalizeUpgrade(_)
+            | Change::SetBrokerBusy(_)
             | Change::LoseBroker(_) => None,
+            Change::ConfigureLoadManager(_) => Some(ObjectKey::LoadManager),
             Change::ForceMove(change) => Some(ObjectKey::Broker(change.broker)),
             Change::SetBrokerState(change) => Some(ObjectKey::Broker(change.broker)),
             Change::RemoveBroker(change) => Some(ObjectKey::Broker(change.broker)),
@@ -525,6 +538,8 @@ impl Change {
             Change::SetBrokerState(change) => change.apply(catalog, stamp),
             Change::LoseBroker(change) => change.apply(catalog, stamp),
             Change::RemoveBroker(change) => change.apply(catalog, stamp),
+            Change::SetBrokerBusy(change) => change.apply(catalog, stamp),
+            Change::ConfigureLoadManager(change) => change.apply(catalog, stamp),
             Change::FinalizeUpgrade(change) => change.apply(catalog, stamp),
             Change::ForceMove(change) => change.apply(catalog, stamp),
             Change::ForgetTails(change) => change.apply(catalog, stamp),
@@ -592,6 +607,8 @@ change_from!(
     ForgetTails,
     ForceMove,
     FinalizeUpgrade,
+    ConfigureLoadManager,
+    SetBrokerBusy,
     RemoveBroker
 );
 

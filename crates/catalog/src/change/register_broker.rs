@@ -19,7 +19,7 @@ pub(super) const OUTCOMES: &[&str] =
 /// # use danube_catalog::{Catalog, BrokerAddresses, change::*};
 /// # use danube_core::{NodeId, WallMs};
 /// let text = |port| format!("http://a:{port}");
-/// let at = BrokerAddresses { broker: text(6650), admin: text(6650), http: text(8080), raft: "a:7650".into() };
+/// let at = BrokerAddresses { broker: text(6650), admin: text(6650), http: text(8080), raft: "a:7650".into(), proxy: None };
 /// let register = RegisterBroker { at, level: LEVEL, drained: false };
 /// let mut catalog = Catalog::default();
 /// catalog.apply(&Command::new(register.into(), WallMs(5)).from_node(NodeId(7)))?;
@@ -40,8 +40,8 @@ pub struct RegisterBroker {
 
 impl RegisterBroker {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let BrokerAddresses { broker, admin, http, raft } = &self.at;
-        for text in [broker, admin, http, raft] {
+        let BrokerAddresses { broker, admin, http, raft, proxy } = &self.at;
+        for text in [broker, admin, http, raft].into_iter().chain(proxy) {
             check_text("an address of a broker", text)?;
         }
         let (at, level) = (self.at.clone(), self.level);
@@ -67,6 +67,7 @@ impl RegisterBroker {
                 away_since: None,
                 log_opened: Incarnation(0),
                 failovers: 0,
+                is_busy: false,
                 tails: Map::new_sync(),
             },
         };

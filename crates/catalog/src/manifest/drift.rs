@@ -76,6 +76,7 @@ fn namespace_of(key: &ObjectKey) -> Option<NamespaceName> {
         | ObjectKey::Binding(_)
         | ObjectKey::Tokens(_)
         | ObjectKey::Broker(_)
+        | ObjectKey::LoadManager
         | ObjectKey::Storage => None,
     }
 }

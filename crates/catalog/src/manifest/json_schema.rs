@@ -5,6 +5,7 @@
 use super::declare::ABSENT;
 use crate::access::Permission;
 use crate::settings::{LIMITS, Limit};
+use crate::{PROFILES, STRATEGIES};
 use danube_core::intent::INTENT_NAMES;
 use serde_json::{Map, Value, json};
 
@@ -44,6 +45,7 @@ pub fn json_schema() -> Value {
                 "force": {"type": "boolean", "default": false,
                     "description": "Also where topics promise that their messages are in another store"},
             }), &["backend", "root"]),
+            "load_manager": load_manager(),
         }),
         &[],
     );
@@ -54,6 +56,28 @@ pub fn json_schema() -> Value {
     schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
     schema["title"] = "Danube manifest".into();
     schema
+}
+
+fn load_manager() -> Value {
+    let number = json!({"type": "integer", "minimum": 0});
+    let rebalancing = json!({
+        "enabled": {"type": "boolean", "default": false},
+        "aggressiveness": {"enum": PROFILES, "default": "balanced"},
+        "check_interval_seconds": number,
+        "max_moves_per_hour": number,
+        "cooldown_seconds": number,
+        "min_brokers_for_rebalance": number,
+        "min_topic_age_seconds": number,
+        "min_topic_age_before_move_secs": number,
+        "topic_move_cooldown_secs": number,
+        "blacklist_topics": {"type": "array", "items": {"type": "string"}},
+    });
+    let keys = json!({
+        "assignment_strategy": {"enum": STRATEGIES, "default": "balanced"},
+        "load_report_interval_seconds": number,
+        "rebalancing": object("Whether topics move by themselves, and how readily", rebalancing, &[]),
+    });
+    object("What the load of a broker is, in a cluster", keys, &[])
 }
 
 fn object(description: &str, properties: Value, required: &[&str]) -> Value {

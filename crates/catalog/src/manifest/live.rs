@@ -3,7 +3,9 @@
 //! Law: what a manifest can declare of an object is a field here, so that what was declared and
 //! what is there can be compared field by field.
 
-use crate::{Catalog, Fields, ObjectKey, SchemaConfig, Storage, Template, Topic, TopicOverrides};
+use crate::{
+    Catalog, Fields, LoadManager, ObjectKey, SchemaConfig, Storage, Template, Topic, TopicOverrides,
+};
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
 use danube_core::name::{SubscriptionName, TopicName};
 use serde_json::{Value, json};
@@ -43,7 +45,13 @@ pub fn fields(catalog: &Catalog, key: &ObjectKey) -> Option<Fields> {
         }
         ObjectKey::Tokens(_) | ObjectKey::Broker(_) => None,
         ObjectKey::Storage => catalog.storage().map(storage),
+        ObjectKey::LoadManager => Some(load_manager(catalog.load_manager())),
     }
+}
+
+/// All that holds for the load manager, which is always there.
+pub(super) fn load_manager(set: &LoadManager) -> Fields {
+    json!(set.rules()).as_object().cloned().into_iter().flatten().collect()
 }
 
 /// A store; of what may be a secret it is only told whether it is another one.

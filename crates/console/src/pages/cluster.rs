@@ -30,6 +30,7 @@ pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
     };
     let body = html! { @if !is_alone { div.actions {
         (form::link(known(("brokers", "rebalance")), &[], HERE, "Spread topics evenly"))
+        (form::link(known(("cluster", "load-manager")), &[], HERE, "Set up the load manager"))
         (form::link(known(("cluster", "add-node")), &[], HERE, "Add a broker"))
     } } };
     Ok(Page {
@@ -93,7 +94,7 @@ fn broker(shared: &Shared, member: &Standing, spread: &Spread) -> Markup {
                 a href=(with_query(&form::path(known(("topics", "list"))), &[("broker", &id)])) { (number(member.topics)) }
             }
             (figure("On its disk only", &number(member.pinned)))
-            (figure("Load", &load.map_or("—".to_owned(), |it| format!("{:.1}", it.load))))
+            (figure("Load", &load.map_or("—".to_owned(), |it| format!("{:.2}", it.load))))
             td data-label="Action" { (action) }
         }
     }

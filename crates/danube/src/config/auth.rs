@@ -22,6 +22,8 @@ pub enum Auth {
     AutoTls {
         /// What all brokers of the cluster share, if it is given.
         cluster_secret: Option<Hidden>,
+        /// More names for its certificate.
+        names: Vec<String>,
         /// Who may do anything.
         super_admins: Vec<PrincipalName>,
     },
@@ -50,7 +52,7 @@ pub enum TokenSecret {
 }
 
 /// Keys that mean something in some modes only.
-const BELONGS: [(&str, &[&str]); 11] = [
+const BELONGS: [(&str, &[&str]); 12] = [
     ("auth.insecure", &["none"]),
     ("auth.super_admins", &["auto-tls", "tls"]),
     ("auth.max_connections", &["auto-tls", "tls"]),
@@ -61,6 +63,7 @@ const BELONGS: [(&str, &[&str]); 11] = [
     ("auth.tls.ca_file", &["tls"]),
     ("auth.jwt.secret_key", &["tls"]),
     ("auth.jwt.secret_file", &["tls"]),
+    ("auth.names", &["auto-tls"]),
     ("cluster_secret", &["auto-tls"]),
 ];
 
@@ -73,7 +76,7 @@ pub fn resolve(
     auth: AuthLayer,
     cluster_secret: Option<Hidden>,
 ) -> Result<Auth, Failure> {
-    let AuthLayer { mode, super_admins, insecure, tls, jwt, .. } = auth;
+    let AuthLayer { mode, super_admins, insecure, names, tls, jwt, .. } = auth;
     let mode = mode.unwrap_or_default();
     if !["none", "auto-tls", "tls"].contains(&mode.as_str()) {
         return Err(check
@@ -98,7 +101,9 @@ pub fn resolve(
     let super_admins = super_admins.collect::<Result<_, _>>()?;
     match mode.as_str() {
         "none" => Ok(Auth::None { insecure: insecure == Some(true) }),
-        "auto-tls" => Ok(Auth::AutoTls { cluster_secret, super_admins }),
+        "auto-tls" => {
+            Ok(Auth::AutoTls { cluster_secret, names: names.unwrap_or_default(), super_admins })
+        }
         _ => {
             let TlsLayer { cert_file, key_file, ca_file } = tls;
             let JwtLayer { secret_key, secret_file } = jwt;

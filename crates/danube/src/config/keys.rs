@@ -80,6 +80,11 @@ pub const KEYS: &[Key] = &[
         "What clients are told to connect to, `host:port`, if not the broker address.",
     ),
     key(
+        "connect_url",
+        Kind::Text,
+        "Where clients connect instead, `host:port`: a proxy, or a port that is published. They name the broker in the header `x-danube-broker-url` then; other brokers go on to use `advertised_addr`.",
+    ),
+    key(
         "auto_create_topics",
         Kind::Truth,
         "Whether the first producer of an unknown topic creates it; templates do so in any case.",
@@ -137,6 +142,11 @@ pub const KEYS: &[Key] = &[
         "auth.max_publish_rate",
         Kind::Number,
         "Messages that one principal may publish at a broker, per second, over all topics and connections.",
+    ),
+    key(
+        "auth.names",
+        Kind::List,
+        "In `auto-tls`, more host names for the certificate, such as one that stands for all brokers.",
     ),
     key(
         "auth.open_metrics",

@@ -44,6 +44,9 @@ pub struct Layer {
     /// What clients are told to connect to, `host:port`, if not the broker address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertised_addr: Option<String>,
+    /// Where clients connect instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connect_url: Option<String>,
     /// Whether a producer on an unknown topic creates it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_create_topics: Option<bool>,
@@ -116,6 +119,9 @@ pub struct AuthLayer {
     /// Whether `/metrics` is for everybody.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_metrics: Option<bool>,
+    /// More names for the certificate that the broker makes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub names: Option<Vec<String>>,
     /// What the broker shows.
     pub tls: TlsLayer,
     /// What tokens are signed with.
@@ -231,6 +237,7 @@ impl Source {
             admin_addr: options.admin_addr.map(|address| address.to_string()),
             http_addr: Some(options.http_addr.to_string()),
             advertised_addr: options.advertised_addr.clone(),
+            connect_url: options.connect_url.clone(),
             auto_create_topics: Some(options.auto_create_topics),
             default_intent: options.default_intent.map(|intent| intent.to_string()),
             bootstrap_namespaces: Some(options.bootstrap_namespaces.clone()),

@@ -65,8 +65,11 @@ pub struct Flags {
     #[arg(long, alias = "prom-exporter", value_name = "ADDR:PORT")]
     pub http_addr: Option<String>,
     /// What clients are told to connect to, if not the broker address
-    #[arg(long, alias = "connect-url", value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT")]
     pub advertised_addr: Option<String>,
+    /// Where clients connect instead, such as a proxy; other brokers do not
+    #[arg(long, value_name = "HOST:PORT")]
+    pub connect_url: Option<String>,
     /// What the console may do: on, read-only, off, or auto: on where only this machine reaches
     /// it, else read-only [default: auto]
     #[arg(long, value_name = "HOW")]
@@ -188,6 +191,9 @@ impl Flags {
             }),
             text("--admin-addr", &self.admin_addr, |layer, value| layer.admin_addr = Some(value)),
             text("--http-addr", &self.http_addr, |layer, value| layer.http_addr = Some(value)),
+            text("--connect-url", &self.connect_url, |layer, value| {
+                layer.connect_url = Some(value)
+            }),
             text("--advertised-addr", &self.advertised_addr, |layer, value| {
                 layer.advertised_addr = Some(value);
             }),

@@ -87,6 +87,7 @@ mod tests {
             wal_dir: Some("w".into()),
             admin_addr: Some(([127, 0, 0, 1], 1).into()),
             advertised_addr: Some("h:1".into()),
+            connect_url: Some("h:2".into()),
             default_intent: Some(danube_core::Intent::TaskQueue),
             ..BrokerOptions::default()
         };
@@ -102,6 +103,7 @@ mod tests {
             layer.auth.insecure = Some(true);
             layer.auth.max_connections = Some(1);
             layer.auth.max_publish_rate = Some(1);
+            layer.auth.names = Some(Vec::new());
             layer.auth.open_metrics = Some(true);
             let file = || Some("f".into());
             layer.auth.tls = TlsLayer { cert_file: file(), key_file: file(), ca_file: file() };

@@ -62,6 +62,8 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     }
     let advertised_addr =
         layer.advertised_addr.map(|advertised| check.advertised(&advertised)).transpose()?;
+    let proxy = |at: String| check.host_and_port("connect_url", &at, "proxy.example.org:6650");
+    let connect_url = layer.connect_url.map(proxy).transpose()?;
     let namespaces = given(layer.bootstrap_namespaces);
     for namespace in &namespaces {
         NamespaceName::parse(namespace).map_err(|fault| {
@@ -107,6 +109,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         admin_addr,
         http_addr,
         advertised_addr,
+        connect_url,
         cluster,
         auto_create_topics: given(layer.auto_create_topics),
         default_intent: layer.default_intent.map(|name| check.intent(&name)).transpose()?,

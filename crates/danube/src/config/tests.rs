@@ -129,7 +129,7 @@ fn a_file_that_is_wrong_says_where() {
     in_file(
         "data_dir: d\ndata_dirs: d\n",
         expect![[r#"
-            config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `http_addr`, `advertised_addr`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `auth`, `dispatch`, `storage`, `policies`, `metrics` at line 2
+            config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `http_addr`, `advertised_addr`, `connect_url`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `auth`, `dispatch`, `storage`, `policies`, `metrics` at line 2
             help: mend or remove the key; a key of a section stands indented under its name"#]],
     );
     in_file(

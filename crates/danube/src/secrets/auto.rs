@@ -45,12 +45,17 @@ pub struct Maker {
 }
 
 impl Home {
-    /// That of a broker with these options.
-    pub fn of(options: &BrokerOptions) -> Home {
-        let advertised = options.advertised_addr.as_deref().and_then(|at| at.rsplit_once(':'));
+    /// That of a broker with these options, which has `more` names.
+    pub fn of(options: &BrokerOptions, more: &[String]) -> Home {
+        let advertised = options
+            .advertised_addr
+            .iter()
+            .chain(&options.connect_url)
+            .filter_map(|at| at.rsplit_once(':'));
         let advertised = advertised.map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let named = ["localhost".to_owned(), machine].into_iter().chain(advertised);
+        let named =
+            ["localhost".to_owned(), machine].into_iter().chain(advertised).chain(more.to_vec());
         // A machine may be called what no certificate can have; nobody connects to that.
         let named = named.filter_map(|name| ServerName::try_from(name).ok());
         let raft_addr = options.cluster.as_ref().map(|cluster| cluster.raft_addr);

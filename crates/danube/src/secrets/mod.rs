@@ -38,8 +38,8 @@ pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<Follow>, 
             }
             return Ok(None);
         }
-        Auth::AutoTls { cluster_secret, super_admins } => {
-            let home = auto::Home::of(options);
+        Auth::AutoTls { cluster_secret, names, super_admins } => {
+            let home = auto::Home::of(options, names);
             let (certificate, key) = (home.certificate(), home.key());
             let authority = home.authority();
             let (tokens, maker) = home.open(cluster_secret.as_ref().map(Hidden::expose), now())?;

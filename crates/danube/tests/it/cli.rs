@@ -79,6 +79,8 @@ fn help_of_start() {
                   --http-addr <ADDR:PORT>        Where the console, /healthz, /readyz and /metrics are [default:
                                                  127.0.0.1:8080]
                   --advertised-addr <HOST:PORT>  What clients are told to connect to, if not the broker address
+                  --connect-url <HOST:PORT>      Where clients connect instead, such as a proxy; other brokers
+                                                 do not
                   --console <HOW>                What the console may do: on, read-only, off, or auto: on where
                                                  only this machine reaches it, else read-only [default: auto]
                   --config-file <FILE>           A YAML file with any of these and more keys

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tonic::Code;
 
-/// Show how evenly topics are spread over the brokers
+/// Show how evenly the load is spread over the brokers
 #[derive(Debug, clap::Args)]
 pub struct Balance {}
 
@@ -102,17 +102,26 @@ async fn alone(session: &Session) -> Result<Spread, OpError> {
 
 impl Output for Spread {
     fn text(&self) -> String {
-        let mut table = Table::new(&["BROKER", "TOPICS", ""]);
+        let mut table = Table::new(&["BROKER", "TOPICS", "LOAD", ""]);
         for broker in &self.brokers {
             let much = match (broker.is_overloaded, broker.is_underloaded) {
-                (true, _) => "many",
-                (_, true) => "few",
+                (true, _) => "high",
+                (_, true) => "low",
                 _ => "",
             };
             let topics = broker.topic_count.to_string();
-            table.row([broker.broker_id.to_string(), topics, much.to_owned()]);
+            table.row([
+                broker.broker_id.to_string(),
+                topics,
+                format!("{:.2}", broker.load),
+                much.to_owned(),
+            ]);
         }
         let percent = 100.0 * self.coefficient_of_variation;
-        format!("{}\nthey differ by {percent:.0} % of the mean\n", table.render())
+        format!(
+            "{}\nby strategy {}, loads differ by {percent:.0} % of their mean\n",
+            table.render(),
+            self.assignment_strategy
+        )
     }
 }

@@ -68,7 +68,7 @@ impl Operation for Rebalance {
 impl Output for Rebalanced {
     fn text(&self) -> String {
         if self.proposed_moves.is_empty() {
-            return "the brokers have as many topics as each other\n".to_owned();
+            return "no move would make the load more even\n".to_owned();
         }
         let mut table = Table::new(&["TOPIC", "FROM", "TO", "WHY"]);
         for it in &self.proposed_moves {

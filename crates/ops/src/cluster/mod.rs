@@ -2,6 +2,7 @@
 
 mod add_node;
 mod finalize_upgrade;
+mod load_manager;
 mod promote_node;
 mod remove_node;
 mod status;
@@ -16,6 +17,7 @@ use danube_wire::proto::control::{DescribeClusterRequest, DescribeClusterRespons
 
 pub use add_node::AddNode;
 pub use finalize_upgrade::FinalizeUpgrade;
+pub use load_manager::LoadManager;
 pub use promote_node::PromoteNode;
 pub use remove_node::RemoveNode;
 pub use status::Status;

@@ -66,14 +66,14 @@ impl Operation for Publish {
         let mut brokers = session.brokers().await?;
         let list = call(brokers.list_brokers(Empty {})).await;
         let list = list.map_err(|status| channel::error(&doing, &status))?;
-        let address = list
-            .brokers
-            .into_iter()
-            .find(|it| Some(&it.broker_id) == owner.as_ref())
-            .map(|broker| broker.broker_addr);
-        let address =
-            address.ok_or_else(|| OpError::refused(format!("{doing}: no broker is there")))?;
-        let mut producers = ProducerServiceClient::new(session.channel_to(&address).await?);
+        let owner = list.brokers.into_iter().find(|it| Some(&it.broker_id) == owner.as_ref());
+        let address = owner.as_ref().map(|it| it.broker_addr.clone()).unwrap_or_default();
+        // Where one port serves both, the broker that was asked hands the message on.
+        let channel = match owner.filter(|it| it.broker_addr != it.admin_addr) {
+            Some(owner) => session.channel_to(&owner.broker_addr).await?,
+            None => session.channel().await?,
+        };
+        let mut producers = ProducerServiceClient::new(channel);
         let create = ProducerRequest {
             request_id: 1,
             producer_name: PRODUCER.to_owned(),

@@ -1,13 +1,15 @@
 //! Rows and samples of the changes about the brokers of a cluster, and who gets which topic.
 
 use super::*;
-use crate::{BrokerAddresses, BrokerState};
+use crate::balance::{Report, Scales};
+use crate::{BrokerAddresses, BrokerState, LoadManager};
 use danube_core::ids::NodeId;
 
 pub(super) fn register(host: &str) -> RegisterBroker {
     let at = |port| format!("http://{host}:{port}");
     let raft = format!("{host}:7650");
-    let at = BrokerAddresses { broker: at(6650), admin: at(6650), http: at(8080), raft };
+    let at =
+        BrokerAddresses { broker: at(6650), admin: at(6650), http: at(8080), raft, proxy: None };
     RegisterBroker { at, level: 11, drained: false }
 }
 
@@ -32,6 +34,14 @@ fn take_over(incarnation: u32) -> TakeOver {
     TakeOver { incarnation: Incarnation(incarnation), topics: vec![copied] }
 }
 
+fn manage(strategy: &str, seconds: u64) -> ConfigureLoadManager {
+    let (assignment_strategy, check_interval_seconds) = (Some(strategy.into()), Some(seconds));
+    ConfigureLoadManager {
+        set: LoadManager { assignment_strategy, check_interval_seconds, ..LoadManager::default() },
+    }
+}
+
+const BUSY: SetBrokerBusy = SetBrokerBusy { broker: NodeId::ALONE, is_busy: true };
 /// The host of a second broker.
 const OTHER: &str = "other";
 
@@ -83,6 +93,11 @@ pub(super) fn rows() -> Vec<Row> {
         ("unknown broker: not_found", vec![], force(1).into()),
         ("begun", away(), force(1).into()),
         ("fails over: retry", [away(), vec![force(1).into()]].concat(), assign(2).into()),
+        ("set", vec![], manage("fair", 30).into()),
+        ("unknown strategy: invalid", vec![], manage("fast", 30).into()),
+        ("no interval: invalid", vec![], manage("fair", 0).into()),
+        ("set", there(), BUSY.into()),
+        ("unknown broker: not_found", vec![], BUSY.into()),
         ("raised", there(), FinalizeUpgrade {}.into()),
         (
             "a broker is older: precondition",
@@ -102,6 +117,8 @@ pub(super) fn samples() -> Vec<Change> {
         ForgetTails { topics: vec![TopicId(1)] }.into(),
         force(7).into(),
         FinalizeUpgrade {}.into(),
+        manage("fair", 30).into(),
+        BUSY.into(),
     ]
 }
 
@@ -146,14 +163,18 @@ fn topics_are_spread_and_stay_with_their_dead_letters_and_partitions() {
 
 /// Moves what is planned; how many topics that were.
 fn balance(catalog: &mut Catalog, moves_max: usize) -> usize {
-    let plan = catalog.plan_balance(moves_max);
-    for it in &plan {
-        let (topic, epoch, to) = (it.topic, it.epoch, it.to);
-        take(catalog, 7, AssignTopic { topic, epoch, to, is_free: false });
-        assert!(!catalog.plan_balance(99).iter().any(|next| next.topic == topic), "it moves");
-        take(catalog, it.from.0, ReleaseTopic { topic, epoch, to: Some(to) });
+    let plan = |catalog: &Catalog, most| -> Vec<AssignTopic> {
+        let idle = catalog.brokers().map(|(node, _)| (node, Report::default())).collect();
+        let moves = Scales::new(catalog, &idle).plan(most, |_| true);
+        moves.into_iter().flat_map(|it| it.topics).map(|(_, assign)| assign).collect()
+    };
+    let planned = plan(catalog, moves_max);
+    for assign @ AssignTopic { topic, epoch, to, .. } in planned.clone() {
+        take(catalog, 7, assign);
+        assert!(!plan(catalog, 99).iter().any(|next| next.topic == topic), "it moves");
+        take(catalog, 7, ReleaseTopic { topic, epoch, to: Some(to) });
     }
-    plan.len()
+    planned.len()
 }
 
 #[test]
@@ -169,7 +190,7 @@ fn a_plan_makes_loads_even_keeps_partitions_together_and_comes_to_an_end() {
     assert_eq!(balance(&mut catalog, 7), 6, "five partitions and their dead letters");
     take(&mut catalog, 7, state(9, BrokerState::Active));
     assert!(balance(&mut catalog, 99) > 0);
-    let loads: Vec<u64> = catalog.loads().into_values().collect();
+    let loads = [7, 8, 9].map(|node| catalog.topics_owned(NodeId(node)));
     assert_eq!(loads.iter().sum::<u64>(), 20);
     assert!(loads.iter().all(|load| (6..=8).contains(load)), "{loads:?}");
     assert_eq!(balance(&mut catalog, 99), 0);

@@ -54,7 +54,9 @@ fn offsets_grow_with_each_failover_and_no_copy_takes_the_place_of_a_tail() {
     take(&mut catalog, 7, lose(9));
     take(&mut catalog, 7, lose(8));
     assert!(claim(&catalog, 7, 40).topics.is_empty() && !catalog.has_orphans(NodeId(8)));
+    assert!(catalog.awaits_recovery(TopicId(1)));
     take(&mut catalog, 7, ForgetTails { topics: vec![TopicId(1), TopicId(2)] });
+    assert!(!catalog.awaits_recovery(TopicId(1)));
     take(&mut catalog, 7, lose(8));
     // The second owner has shipped nothing, and may have promised much.
     take_over(&mut catalog, 7, 40);
@@ -99,11 +101,11 @@ fn it_is_told_what_a_cluster_survives_and_what_to_do() {
         degraded
           Broker 7 has been away for 12 s. Its disk may have the last messages of 2 topics that went on without it. Some("start it again; if its disk is lost: danube ctl cluster remove-node --node-id 7")
           2 of 3 voting brokers are there: the cluster cannot lose another one. None
-          One disk has the only copy of 1 topic; nobody serves such a topic while its broker is away. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
+          Shared storage is not promised for 1 topic: such a topic waits while its broker is away. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
         no quorum
           Broker 7 has been away for 12 s. Its disk may have the last messages of 2 topics that went on without it. Some("start it again; if its disk is lost: danube ctl cluster remove-node --node-id 7")
           Broker 8 does not answer. Its disk has the only copy of 1 topic. Some("start it again; if its disk is lost: danube ctl topics force-move --accept-loss --broker-id 8")
           1 of 3 voting brokers are there: nothing fails over, and no topic or setting can change. None
-          One disk has the only copy of 1 topic; nobody serves such a topic while its broker is away. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
+          Shared storage is not promised for 1 topic: such a topic waits while its broker is away. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
     "#]].assert_eq(&all);
 }

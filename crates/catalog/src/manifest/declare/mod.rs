@@ -2,6 +2,7 @@
 //!
 //! Law: all that is wrong is told at once, each with its place and its entry.
 
+mod load_manager;
 mod official;
 mod parser;
 mod security;
@@ -16,7 +17,7 @@ use super::live::policy;
 use super::node::{Mark, Node, NodeValue};
 use crate::change::ConfigureStorage;
 use crate::settings::Limit;
-use crate::{Fields, ObjectKey};
+use crate::{Fields, LoadManager, ObjectKey};
 use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 use danube_core::position::Position;
@@ -57,6 +58,8 @@ pub struct Declared {
     pub schema: Option<SchemaSource>,
     /// Where the log is stored, with all that opens it.
     pub storage: Option<ConfigureStorage>,
+    /// All that is set for the load manager.
+    pub load_manager: Option<Box<LoadManager>>,
 }
 
 /// The definition of a declared schema.
@@ -93,7 +96,7 @@ impl Manifest {
         // Stable: within a kind the order stays as written.
         objects.sort_by_key(|declared| match declared.key {
             // First, so that topics can promise something of it.
-            ObjectKey::Storage | ObjectKey::Namespace(_) => 0,
+            ObjectKey::Storage | ObjectKey::LoadManager | ObjectKey::Namespace(_) => 0,
             ObjectKey::Schema(_) => 1,
             ObjectKey::Template(_) => 2,
             ObjectKey::Topic(_) => 3,
@@ -154,10 +157,13 @@ impl<'a> Parser<'a> {
         if document.value == NodeValue::Null {
             return;
         }
-        let known = [&KEYS[..], &official::STORAGE, &ABSENT.map(|(name, _)| name)].concat();
+        let known =
+            [&KEYS[..], &official::STORAGE, &ABSENT.map(|(name, _)| name), &[load_manager::KEY]]
+                .concat();
         let Some(keys) = self.keys(document, "", &known) else { return };
         self.absent(&keys);
         self.storage(&keys);
+        self.load_manager(&keys);
         self.take(&keys, "apiVersion", |version| match version {
             API_VERSION => Ok(()),
             other => Err(Fault::invalid(format!(
@@ -207,6 +213,7 @@ impl<'a> Parser<'a> {
             makes_dead_letters: true,
             schema: None,
             storage: None,
+            load_manager: None,
         };
         self.objects.push(declared);
         self.objects.last_mut().expect("just pushed")

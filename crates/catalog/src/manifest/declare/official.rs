@@ -15,16 +15,10 @@ use danube_core::schema::SubjectName;
 use std::collections::BTreeMap;
 
 /// Parts of a manifest that set up what is not set up this way, and what does the same work here.
-pub(in crate::manifest) const ABSENT: [(&str, &str); 2] = [
-    (
-        "write_buffer",
-        "a write buffer has a password of its own, and is set up with danube ctl cluster write-buffer enable; leave it out",
-    ),
-    (
-        "load_manager",
-        "a broker that is alone serves every topic, so there is no load to spread; leave it out",
-    ),
-];
+pub(in crate::manifest) const ABSENT: [(&str, &str); 1] = [(
+    "write_buffer",
+    "a write buffer has a password of its own, and is set up with danube ctl cluster write-buffer enable; leave it out",
+)];
 /// Where the log is stored beside the brokers' own disks: one of them.
 pub(super) const STORAGE: [&str; 2] = ["shared_fs", "object_store"];
 

@@ -7,13 +7,14 @@ use super::{
     subscription, template, topic,
 };
 use crate::change::{
-    ApplyStep, Change, ConfigureStorage, DeleteBinding, DeleteNamespace, DeleteRole, DeleteSchema,
-    DeleteSubscription, DeleteTemplate, DeleteTopic, RemoveBroker, RevokeSubject, Stamp,
+    ApplyStep, Change, ConfigureLoadManager, ConfigureStorage, DeleteBinding, DeleteNamespace,
+    DeleteRole, DeleteSchema, DeleteSubscription, DeleteTemplate, DeleteTopic, RemoveBroker,
+    RevokeSubject, Stamp,
 };
 use crate::manifest::live::{fields, first, policy_fields, revision};
 use crate::manifest::{Declared, Manifest};
 use crate::security::BUILT_IN_ROLES;
-use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, ObjectKey};
+use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, LoadManager, ObjectKey};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::name::TopicName;
@@ -175,6 +176,7 @@ impl<'a> Planner<'a> {
             }
             ObjectKey::Tokens(_) | ObjectKey::Broker(_) => Ok(Work::default()),
             ObjectKey::Storage => Ok(storage(difference, self.options)),
+            ObjectKey::LoadManager => Ok(load_manager(difference)),
         }
     }
 
@@ -347,6 +349,13 @@ fn storage(difference: &Difference<'_>, options: &Options) -> Work {
     work
 }
 
+/// What has the load manager work as a manifest declares it.
+fn load_manager(difference: &Difference<'_>) -> Work {
+    let set = difference.declared.load_manager.clone().filter(|_| !difference.changes.is_empty());
+    let changes = set.map(|set| ConfigureLoadManager { set: *set }.into());
+    Work { changes: changes.into_iter().collect(), ..Work::default() }
+}
+
 fn removal(key: &ObjectKey, options: &Options) -> Change {
     let super_admins = || options.super_admins.clone();
     match key {
@@ -370,6 +379,7 @@ fn removal(key: &ObjectKey, options: &Options) -> Change {
             RevokeSubject { subject: subject.clone(), super_admins: super_admins() }.into()
         }
         ObjectKey::Storage => ConfigureStorage { storage: None, force: options.force }.into(),
+        ObjectKey::LoadManager => ConfigureLoadManager { set: LoadManager::default() }.into(),
         ObjectKey::Broker(broker) => RemoveBroker { broker: *broker }.into(),
     }
 }

@@ -1,7 +1,9 @@
 //! What becomes of a topic whose broker is gone, case by case.
 
 use super::Cluster;
+use crate::harness::get;
 use crate::wire::within;
+use rustix::process::Signal;
 use std::time::Duration;
 
 const JOBS: &str = "/default/jobs";
@@ -91,4 +93,42 @@ fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_ret
     let peeked = cluster.json(&format!("topics peek {JOBS} --from earliest -n 2"));
     assert_eq!(peeked[0]["offset"], 1_u64 << 40);
     assert_eq!(peeked[1]["attributes"]["x-recovered-from"], format!("{}:0", cluster.ids[owner]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_that_wakes_and_reaches_nobody_acknowledges_nothing_and_says_why() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
+    let owner = cluster.owner(JOBS);
+    let producer =
+        cluster.client(owner).producer(JOBS).timeout(super::PATIENCE).open().await.expect("opens");
+    cluster.nodes[owner].signal(Signal::STOP);
+    cluster.avoid(owner);
+    cluster.until_away(owner);
+    cluster.ok(&format!("topics publish {JOBS} -m heir"));
+    let late = tokio::spawn(async move { producer.send("late", None).await });
+    let others = [1, 2].map(|other| &cluster.nodes[(owner + other) % 3]);
+    others.iter().for_each(|other| other.signal(Signal::STOP));
+    cluster.nodes[owner].signal(Signal::CONT);
+    let ready = format!("{}/readyz", cluster.nodes[owner].addresses().http);
+    cluster.until("it has found the fence", |_| get(&ready).contains("have given this one up"));
+    others.iter().for_each(|other| other.signal(Signal::CONT));
+    let late = late.await.expect("no panic").expect("the client finds the heir");
+    assert!(late.offset() > 1 << 32, "the old owner has acknowledged {}", late.offset());
+    cluster.until("it is back", |_| get(&ready).contains("200 OK"));
+    assert_eq!(cluster.payloads(JOBS), ["heir", "late"]);
+}
+
+#[test]
+fn a_leader_that_was_frozen_gives_nobody_up_when_it_wakes() {
+    let mut cluster = Cluster::start();
+    let leader = cluster.json("cluster status")["consensus"]["leader_id"].as_u64();
+    let leader = cluster.ids.iter().position(|id| Some(*id) == leader).expect("one of them");
+    cluster.nodes[leader].signal(Signal::STOP);
+    cluster.avoid(leader);
+    cluster.until_away(leader);
+    cluster.nodes[leader].signal(Signal::CONT);
+    cluster.until_healthy();
+    assert!(!cluster.nodes[leader].stderr().contains("nothing is heard of a broker"));
 }

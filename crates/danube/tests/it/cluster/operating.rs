@@ -85,3 +85,46 @@ async fn a_pattern_misses_nothing_of_topics_that_are_made_later_on_any_broker() 
         consumer.ack(&message).await.expect("acknowledged");
     }
 }
+
+#[test]
+fn the_load_manager_gives_an_empty_broker_its_share_as_a_manifest_says() {
+    let cluster = Cluster::start();
+    cluster.ok(&format!("brokers unload --broker-id {}", cluster.ids[0]));
+    for at in 0..6 {
+        cluster.ok(&format!("topics create /default/t{at} --intent task_queue"));
+    }
+    cluster.ok(&format!("brokers activate --broker-id {}", cluster.ids[0]));
+    let manifest = cluster.home.path().join("manifest.yml");
+    let keys = "load_manager: {assignment_strategy: fair, load_report_interval_seconds: 1, \
+                rebalancing: {check_interval_seconds: 1, min_topic_age_seconds: 0}}";
+    std::fs::write(&manifest, keys).expect("written");
+    let apply = format!("apply -f {}", manifest.display());
+    assert!(cluster.ok(&apply).contains("1 updated") && cluster.ok(&apply).contains("0 updated"));
+    cluster.refused("cluster load-manager --check-interval-seconds 0", "1 s to a year");
+    let set = cluster.ok("cluster load-manager --rebalance");
+    assert!(set.contains("assignment_strategy: fair") && set.contains("rebalance: true"), "{set}");
+    cluster.until("it has its share", |it| it.member(0)["topics"] == 4);
+}
+
+#[test]
+fn a_manifest_means_the_same_at_a_broker_that_does_not_serve_its_topics() {
+    let mut cluster = Cluster::start();
+    let manifest = cluster.home.path().join("manifest.yml");
+    let apply = |cluster: &Cluster, topics: &str| {
+        std::fs::write(&manifest, format!("topics: [{topics}]")).expect("written");
+        let run = cluster.ctl(&format!("apply --prune -f {}", manifest.display()));
+        (run.code, run.stdout + &run.stderr)
+    };
+    assert_eq!(apply(&cluster, "{name: jobs, intent: event_stream}").0, 0);
+    cluster.avoid(cluster.owner(JOBS));
+    cluster.ok(&format!("topics publish {JOBS} -m early"));
+    assert_eq!(
+        apply(&cluster, "{name: jobs, intent: event_stream, subscriptions: [{name: s}]}").0,
+        0
+    );
+    cluster.until("it starts behind what there was", |it| {
+        it.json(&format!("topics describe {JOBS}"))["subscriptions"][0]["cursor"] == 1
+    });
+    let (code, said) = apply(&cluster, "{name: other, intent: event_stream}");
+    assert!(code != 0 && said.contains("it has 1 message"), "{said}");
+}

@@ -1,0 +1,135 @@
+//! What brokers have to do: each measures its own, and the leader asks all of them and acts on it.
+//!
+//! What this leaves to others: every decision (`danube_catalog::balance`).
+//!
+//! Law: a decision rests on what brokers say at that moment; no report is kept, and none goes into the catalog.
+
+use super::{drain, peers};
+use crate::clock::Clock;
+use crate::metrics::Process;
+use crate::topics::Topics;
+use danube_catalog::balance::{Activity, Balancer, Move, Report, Scales};
+use danube_catalog::{Catalog, Topic};
+use danube_core::{Fault, NodeId};
+use danube_wire::peer::{LOAD, Letter};
+use futures::StreamExt;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a broker may take to report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The shortest time over which a rate is measured, in seconds: people may ask often.
+const SPAN_MIN_S: f64 = 5.0;
+
+/// Processor time and bytes of the log: when they were read last, their sums then, and their rates until then.
+#[derive(Default)]
+pub(super) struct Meter(Mutex<(f64, [f64; 2], [f64; 2])>);
+
+impl Meter {
+    fn rates(&self, now: f64, sums: [f64; 2]) -> [f64; 2] {
+        let (at, before, rates) = &mut *self.0.lock();
+        if now - *at >= SPAN_MIN_S {
+            *rates = [0, 1].map(|of| (sums[of] - before[of]) / (now - *at));
+            (*at, *before) = (now, sums);
+        }
+        *rates
+    }
+}
+
+/// What this broker has to do.
+fn measure(topics: &Topics) -> Report {
+    let Some(brokers) = &topics.brokers else { return Report::default() };
+    let process = Process::read();
+    let sums = [process.cpu_seconds, topics.store.stats().bytes as f64];
+    let [cpu, bytes] = brokers.meter.rates(topics.clock.elapsed().as_secs_f64(), sums);
+    let activity = |topic: &Topic| {
+        let vital = topics.if_loaded(topic.id)?.vitals().read(topics.clock.now());
+        let activity = Activity {
+            messages_per_s: (vital.published_rate + vital.finished_rate) as f64 / 1_000.0,
+            clients: vital.producers + vital.sums.consumers,
+            backlog: vital.sums.backlog,
+        };
+        (activity != Activity::default()).then_some((topic.id, activity))
+    };
+    Report {
+        cpu: 100.0 * cpu / std::thread::available_parallelism().map_or(1.0, |it| it.get() as f64),
+        memory: memory_max().map_or(0.0, |max| 100.0 * process.resident_bytes as f64 / max as f64),
+        megabytes_per_s: bytes / 1e6,
+        topics: topics.meta.view().topics().filter_map(|(_, topic)| activity(topic)).collect(),
+    }
+}
+
+/// Bytes that this process may have: the limit of its container, or what the machine has.
+fn memory_max() -> Option<u64> {
+    let number = |path, word| {
+        std::fs::read_to_string(path).ok()?.split_whitespace().nth(word)?.parse::<u64>().ok()
+    };
+    let machine = || Some(number("/proc/meminfo", 1)? << 10);
+    number("/sys/fs/cgroup/memory.max", 0).or_else(machine).filter(|bytes| *bytes > 0)
+}
+
+/// Answers another broker.
+pub(super) async fn tell(topics: &Topics, _: Letter) -> Result<Letter, Fault> {
+    let body =
+        serde_json::to_vec(&measure(topics)).map_err(|it| Fault::internal(it.to_string()))?;
+    Ok(Letter { body: body.into() })
+}
+
+/// What the brokers have to do that take topics and answer.
+pub(crate) async fn reports(topics: &Topics) -> BTreeMap<NodeId, Report> {
+    let view = topics.meta.view();
+    let takers = view.brokers().filter(|(_, it)| it.takes_topics());
+    let asked: Vec<_> = takers.map(|(node, _)| report(topics, node)).collect();
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+async fn report(topics: &Topics, node: NodeId) -> Option<(NodeId, Report)> {
+    if node == topics.meta.node() {
+        return Some((node, measure(topics)));
+    }
+    let asked = peers::call(topics, node, LOAD, Letter::default());
+    let told: Letter = timeout(REPORT_TIMEOUT, asked).await.ok()?.ok()?;
+    Some((node, serde_json::from_slice(&told.body).ok()?))
+}
+
+/// Sends topics on their way; how many that are. One that has gone or moved meanwhile stays as it is.
+pub(crate) async fn begin(topics: &Topics, moves: &[Move]) -> usize {
+    let assign = moves.iter().flat_map(|it| &it.topics);
+    let asked: Vec<_> = assign.map(|(_, it)| topics.meta.propose(*it, Clock::wall())).collect();
+    let ends: Vec<_> =
+        futures::stream::iter(asked).buffer_unordered(drain::MOVES_MAX).collect().await;
+    ends.iter().flatten().count()
+}
+
+/// Manages the load whenever this broker leads; never ends.
+pub(super) async fn run(topics: Arc<Topics>) {
+    let mut balancer = Balancer::default();
+    let interval = |view: &Catalog| view.load_manager().rules().load_report_interval_seconds;
+    loop {
+        let seconds = interval(&topics.meta.view());
+        let _ =
+            timeout(Duration::from_secs(seconds), topics.until(|view| interval(view) != seconds))
+                .await;
+        if !topics.meta.stats().leads {
+            continue;
+        }
+        let (reports, view) = (reports(&topics).await, topics.meta.view());
+        let scales = Scales::new(&view, &reports);
+        for change in scales.busy() {
+            if topics.meta.propose(change, Clock::wall()).await.is_ok() {
+                tracing::info!(broker = %change.broker, busy = change.is_busy, "new topics go to brokers that are not busy");
+            }
+        }
+        let moves = balancer.decide(scales, Clock::wall());
+        for Move { topics, from, reason, .. } in &moves {
+            for (topic, assign) in topics {
+                tracing::info!(%topic, %from, to = %assign.to, reason, "the load manager moves a topic");
+            }
+        }
+        begin(&topics, &moves).await;
+    }
+}

@@ -1,0 +1,68 @@
+//! The key `load_manager`, as the official product has it.
+//!
+//! Law: what a manifest leaves out there is as its profile has it.
+
+use super::parser::{Keys, Parser};
+use super::word;
+use super::words::{boolean, number, one_of};
+use crate::manifest::live;
+use crate::{LoadManager, ObjectKey, PROFILES, STRATEGIES};
+
+pub(super) const KEY: &str = "load_manager";
+const KEYS: [&str; 3] = ["assignment_strategy", "load_report_interval_seconds", "rebalancing"];
+const REBALANCING: [&str; 10] = [
+    "enabled",
+    "aggressiveness",
+    "check_interval_seconds",
+    "max_moves_per_hour",
+    "cooldown_seconds",
+    "min_brokers_for_rebalance",
+    "min_topic_age_seconds",
+    "min_topic_age_before_move_secs",
+    "topic_move_cooldown_secs",
+    "blacklist_topics",
+];
+
+impl<'a> Parser<'a> {
+    pub(super) fn load_manager(&mut self, keys: &Keys<'a>) {
+        let Some((_, node)) = keys.pairs.get(KEY) else { return };
+        let Some(own) = self.keys(node, KEY, &KEYS) else { return };
+        let rebalancing = own.pairs.get("rebalancing");
+        let rebalancing = rebalancing.and_then(|(_, node)| self.keys(node, KEY, &REBALANCING));
+        let strategy = self.take(&own, "assignment_strategy", |text| one_of(text, &STRATEGIES));
+        let set = LoadManager {
+            assignment_strategy: strategy.map(str::to_owned),
+            load_report_interval_seconds: self.take(&own, "load_report_interval_seconds", number),
+            ..rebalancing.map(|keys| self.rebalancing(&keys)).unwrap_or_default()
+        };
+        if let Err(fault) = set.check() {
+            return self.wrong(&node.at, KEY, fault.message);
+        }
+        let declared = self.declare(ObjectKey::LoadManager, &node.at, live::load_manager(&set));
+        declared.load_manager = Some(Box::new(set));
+    }
+
+    fn rebalancing(&mut self, keys: &Keys<'a>) -> LoadManager {
+        let profile = self.take(keys, "aggressiveness", |text| one_of(text, &PROFILES));
+        let age: Option<u64> = self.take(keys, "min_topic_age_seconds", number);
+        // What is no word is no name either, and is refused as that.
+        let blacklist =
+            self.list(keys, "blacklist_topics").iter().map(|it| word(it).unwrap_or_default());
+        LoadManager {
+            rebalance: self.take(keys, "enabled", boolean),
+            profile: profile.map(str::to_owned),
+            check_interval_seconds: self.take(keys, "check_interval_seconds", number),
+            max_moves_per_hour: self.take(keys, "max_moves_per_hour", number),
+            cooldown_seconds: self.take(keys, "cooldown_seconds", number),
+            min_brokers: self.take(keys, "min_brokers_for_rebalance", number),
+            min_topic_age_seconds: age.max(self.take(
+                keys,
+                "min_topic_age_before_move_secs",
+                number,
+            )),
+            topic_move_cooldown_seconds: self.take(keys, "topic_move_cooldown_secs", number),
+            blacklist_topics: blacklist.map(str::to_owned).collect(),
+            ..LoadManager::default()
+        }
+    }
+}
