@@ -16,7 +16,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 FROM debian:bookworm-slim
 RUN useradd --system --user-group --uid 10001 --no-create-home --home-dir /var/lib/danube \
         --shell /usr/sbin/nologin danube \
-    && install -d -o danube -g danube -m 0750 /var/lib/danube
+    && install -d -o danube -g danube -m 0750 /var/lib/danube /var/lib/danube-shared
 COPY --from=build /usr/local/bin/danube /usr/bin/danube
 COPY LICENSE /usr/share/doc/danube/copyright
 # A container is reached from outside itself. Clients are told the address that they must use with
@@ -28,7 +28,7 @@ ENV DANUBE_DATA_DIR=/var/lib/danube \
 USER 10001
 WORKDIR /var/lib/danube
 VOLUME /var/lib/danube
-EXPOSE 6650 8080
+EXPOSE 6650 7650 8080
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s --retries=3 CMD ["danube", "health"]
 ENTRYPOINT ["danube"]

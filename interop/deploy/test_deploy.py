@@ -6,6 +6,7 @@ binary named by DANUBE_BIN.
 import json
 import os
 import pathlib
+import re
 import subprocess
 import sys
 import tempfile
@@ -91,9 +92,15 @@ class Chart(unittest.TestCase):
         names = [entry["name"] for entry in spec["template"]["spec"]["containers"][0]["env"]]
         self.assertIn("OTEL_EXPORTER_OTLP_ENDPOINT", names)
 
+    def test_certificates_of_a_cluster_name_its_service(self):
+        documents = render({"brokers": 3, "config": {"auth": {"mode": "auto-tls", "names": ["queue.example.org"]}}})
+        variables = documents["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]["containers"][0]["env"]
+        self.assertIn({"name": "DANUBE_AUTH__NAMES", "value": "queue.example.org,shop-danube.queues.svc"}, variables)
+
     def test_values_that_cannot_be_are_refused(self):
         for values in [
             {"replicas": 3},
+            {"brokers": 2},
             {"service": {"type": "Banana"}},
             {"config": {"data_dir": "/somewhere/else"}},
             {"persistence": {"size": "many"}},
@@ -133,6 +140,68 @@ class Chart(unittest.TestCase):
             self.assertEqual(broker.returncode, 0, errors)
             for line in errors.splitlines():
                 json.loads(line)
+
+
+class Cluster(unittest.TestCase):
+    """What chart and compose file say starts real brokers. Each container is a loopback address, which stands for its name."""
+
+    def start(self, containers, published=()):
+        """Starts a broker with the variables of each container; `published` has the container behind a port of the host."""
+        home = tempfile.TemporaryDirectory()
+        self.addCleanup(home.cleanup)
+        hosts = {name: f"127.253.{os.getpid() % 250}.{1 + at}" for at, name in enumerate(containers)}
+        self.places = {f"{name}:": f"{host}:" for name, host in hosts.items()}
+        self.places.update({port: f"{hosts[name]}:6650" for port, name in dict(published).items()})
+        self.places["/var/lib/danube-shared"] = tempfile.mkdtemp(dir=home.name)
+        brokers = []
+        for name, variables in containers.items():
+            variables = {key: self.here(value).replace("0.0.0.0", hosts[name]) for key, value in variables.items()}
+            variables["DANUBE_DATA_DIR"] = os.path.join(home.name, name)
+            brokers.append(subprocess.Popen(
+                ["timeout", "-s", "KILL", "120", os.environ["DANUBE_BIN"], "start"],
+                env={"PATH": os.environ["PATH"], **variables},
+                stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
+            ))
+            self.addCleanup(brokers[-1].communicate)
+            self.addCleanup(brokers[-1].terminate)
+        for broker in brokers:
+            self.assertTrue(broker.stdout.readline().startswith("danube ready "))
+
+    def here(self, text):
+        for there, here in self.places.items():
+            text = text.replace(there, here)
+        return text
+
+    def danube(self, line):
+        run = subprocess.run([os.environ["DANUBE_BIN"], *self.here(line).split()], capture_output=True, text=True)
+        self.assertEqual(run.returncode, 0, run.stderr)
+        return run.stdout
+
+    def test_the_chart_makes_one_in_which_three_vote(self):
+        documents = render({"brokers": 4})
+        self.assertIn(("PodDisruptionBudget", "shop-danube"), documents)
+        spec = documents["StatefulSet", "shop-danube"]["spec"]
+        given = [entry for entry in spec["template"]["spec"]["containers"][0]["env"] if "value" in entry]
+        pods = {
+            f"{pod}.{spec['serviceName']}.queues.svc": {it["name"]: it["value"].replace("$(POD_NAME)", pod) for it in given}
+            for pod in (f"shop-danube-{at}" for at in range(spec["replicas"]))
+        }
+        self.start(pods)
+        status = json.loads(self.danube(f"ctl cluster status -o json --endpoint http://{max(pods)}:50051"))
+        self.assertEqual([len(status["consensus"][role]) for role in ("voters", "learners")], [3, 1])
+        self.assertEqual([member["state"] for member in status["members"]], 4 * ["active"])
+
+    def test_the_compose_file_makes_one_whose_topics_fail_over(self):
+        services = yaml.safe_load((ROOT / "deploy" / "compose.yml").read_text())["services"]
+        once = services.pop("storage")
+        image = dict(re.findall(r"(DANUBE_\w+_ADDR)=(\S+)", Image.dockerfile))
+        published = {f"localhost:{it['ports'][0].split(':')[1]}": name for name, it in services.items()}
+        self.start({name: {**image, **it["environment"]} for name, it in services.items()}, published)
+        self.danube(" ".join(once["command"]))
+        self.danube("ctl topics create /default/jobs --intent task_queue --endpoint http://localhost:6651")
+        self.danube("produce -t /default/jobs -m job -s http://localhost:6651")
+        status = self.danube("ctl cluster status --endpoint http://localhost:6651")
+        self.assertIn("Every topic goes on elsewhere", status)
 
 
 class Image(unittest.TestCase):

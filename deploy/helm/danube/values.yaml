@@ -1,5 +1,6 @@
-# One broker: messages are not replicated to others yet, so there is one pod, and its volume is what
-# keeps them.
+# 1 is a broker alone; 3 or more are a cluster, of which the first three vote. Before you lower it, unload and remove the
+# last brokers as docs/cluster.md says. With `auth`, all of them need the same DANUBE_CLUSTER_SECRET in `extraEnv`.
+brokers: 1
 
 image:
   repository: danube
@@ -18,7 +19,7 @@ config:
   log_format: json
 
 # What clients are told to connect to, host:port; the client service's name inside the cluster when
-# empty.
+# empty. With several brokers it is a proxy that routes by the header x-danube-broker-url.
 advertisedAddr: ""
 
 # More variables for the broker, such as OTEL_EXPORTER_OTLP_ENDPOINT.

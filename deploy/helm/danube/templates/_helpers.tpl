@@ -33,3 +33,15 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- printf "%s.%s.svc:%d" (include "danube.fullname" .) .Release.Namespace (int .Values.service.clientPort) -}}
 {{- end -}}
 {{- end -}}
+
+{{/* Below which the pods have their names. */}}
+{{- define "danube.domain" -}}
+{{- printf "%s-headless.%s.svc" (include "danube.fullname" .) .Release.Namespace -}}
+{{- end -}}
+
+{{/* The brokers that form the cluster: always the first three, so that one more broker restarts none. */}}
+{{- define "danube.seeds" -}}
+{{- range $at := until 3 -}}
+{{- if $at }},{{ end }}{{ include "danube.fullname" $ }}-{{ $at }}.{{ include "danube.domain" $ }}:7650
+{{- end -}}
+{{- end -}}

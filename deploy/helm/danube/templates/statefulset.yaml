@@ -1,3 +1,4 @@
+{{- $isCluster := gt (int .Values.brokers) 1 }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -5,8 +6,9 @@ metadata:
   labels:
     {{- include "danube.labels" . | nindent 4 }}
 spec:
-  # One: two brokers would be two brokers, not one that survives a node.
-  replicas: 1
+  replicas: {{ .Values.brokers }}
+  # No broker of a cluster is ready before most of them are there.
+  podManagementPolicy: Parallel
   serviceName: {{ include "danube.fullname" . }}-headless
   selector:
     matchLabels:
@@ -29,7 +31,8 @@ spec:
       automountServiceAccountToken: false
       # Variables such as DANUBE_PORT would be taken for configuration.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 20
+      # It hands its topics over for up to 35 s, and stops within 5.
+      terminationGracePeriodSeconds: 50
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
@@ -59,8 +62,28 @@ spec:
               value: "0.0.0.0:50051"
             - name: DANUBE_HTTP_ADDR
               value: "0.0.0.0:8080"
+            {{- if $isCluster }}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: DANUBE_ADVERTISED_ADDR
+              value: "$(POD_NAME).{{ include "danube.domain" . }}:6650"
+            - name: DANUBE_RAFT_ADDR
+              value: "0.0.0.0:7650"
+            - name: DANUBE_SEED_NODES
+              value: {{ include "danube.seeds" . | quote }}
+            {{- if eq (dig "auth" "mode" "" .Values.config) "auto-tls" }}
+            # Clients come by the name of the service first.
+            - name: DANUBE_AUTH__NAMES
+              value: {{ append (dig "auth" "names" (list) .Values.config) (printf "%s.%s.svc" (include "danube.fullname" .) .Release.Namespace) | join "," | quote }}
+            {{- end }}
+            {{- with .Values.advertisedAddr }}
+            - name: DANUBE_CONNECT_URL
+              value: {{ . | quote }}
+            {{- end }}
+            {{- else }}
             - name: DANUBE_ADVERTISED_ADDR
               value: {{ include "danube.advertised" . | quote }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -101,6 +124,15 @@ spec:
         - name: config
           configMap:
             name: {{ include "danube.fullname" . }}
+      {{- if $isCluster }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "danube.selector" . | nindent 14 }}
+      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}

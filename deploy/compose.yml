@@ -1,0 +1,55 @@
+# Three brokers that are one cluster, with a volume as their shared storage:
+#
+#   docker compose -f deploy/compose.yml up --build
+#
+# Clients connect to localhost:6650, 6651 or 6652; the console is at http://localhost:8080. Nobody is asked for a token, so
+# the ports are published to this machine alone.
+name: danube
+
+x-broker: &broker
+  build: ..
+  restart: unless-stopped
+  # It hands its topics over for up to 35 s, and stops within 5.
+  stop_grace_period: 50s
+
+x-cluster: &cluster
+  DANUBE_RAFT_ADDR: 0.0.0.0:7650
+  DANUBE_SEED_NODES: one:7650,two:7650,three:7650
+
+services:
+  one:
+    <<: *broker
+    environment:
+      <<: *cluster
+      DANUBE_ADVERTISED_ADDR: one:6650
+      DANUBE_CONNECT_URL: localhost:6650
+    ports: ["127.0.0.1:6650:6650", "127.0.0.1:8080:8080"]
+    volumes: ["one:/var/lib/danube", "shared:/var/lib/danube-shared"]
+  two:
+    <<: *broker
+    environment:
+      <<: *cluster
+      DANUBE_ADVERTISED_ADDR: two:6650
+      DANUBE_CONNECT_URL: localhost:6651
+    ports: ["127.0.0.1:6651:6650", "127.0.0.1:8081:8080"]
+    volumes: ["two:/var/lib/danube", "shared:/var/lib/danube-shared"]
+  three:
+    <<: *broker
+    environment:
+      <<: *cluster
+      DANUBE_ADVERTISED_ADDR: three:6650
+      DANUBE_CONNECT_URL: localhost:6652
+    ports: ["127.0.0.1:6652:6650", "127.0.0.1:8082:8080"]
+    volumes: ["three:/var/lib/danube", "shared:/var/lib/danube-shared"]
+  # Runs once, so that topics fail over.
+  storage:
+    build: ..
+    depends_on:
+      one: {condition: service_healthy}
+    command: [ctl, cluster, storage, shared-fs, --root, /var/lib/danube-shared, --endpoint, "http://one:6650"]
+
+volumes:
+  one:
+  two:
+  three:
+  shared:
