@@ -25,7 +25,8 @@ const BUILD_PATIENCE: Duration = Duration::from_secs(40 * 60);
 /// How long after the last block an expected line may take.
 const SHOW_PATIENCE: Duration = Duration::from_secs(60);
 /// How long a terminal may take to end when asked to; the product promises five seconds.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+/// A broker of a cluster may hand topics over for 35 s first.
+const STOP_PATIENCE: Duration = Duration::from_secs(50);
 /// The number of the signal that asks a terminal to end.
 const TERMINATED: i32 = 15;
 /// Lines of a terminal that may wait to be read.
