@@ -10,7 +10,8 @@ use crate::clock::Clock;
 use crate::scan;
 use crate::topics::Topics;
 use danube_catalog::change::ForgetTails;
-use danube_catalog::{Catalog, Tail};
+use danube_catalog::{Catalog, Tail, Topic};
+use danube_core::intent::Persistence;
 use danube_core::ownership::Drain;
 use danube_core::{Fault, NodeId, Offset, TopicId};
 use danube_store::ReadLimit;
@@ -74,6 +75,14 @@ async fn round(topics: &Topics, reached: &mut BTreeMap<TopicId, Offset>) -> Resu
     outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 
+/// Whether a message that ended as a dead letter on this disk comes back as one. A topic whose writes wait for the store is
+/// not recovered.
+fn recovers_dead_letters(view: &Catalog, topic: &Topic) -> bool {
+    let policies = topic.subscriptions.values().filter_map(|it| it.failure_policy.as_ref());
+    let mut letters = policies.filter_map(|it| view.topic(it.dead_letter_topic.as_ref()?));
+    letters.all(|it| matches!(it.persistence(), Persistence::Wal | Persistence::WalShipped))
+}
+
 /// Publishes what the topic's owner lacks, from `next` on.
 async fn recover(topics: &Topics, id: TopicId, next: &mut Offset) -> Result<TopicId, Fault> {
     let (view, node) = (topics.meta.view(), topics.meta.node());
@@ -84,7 +93,11 @@ async fn recover(topics: &Topics, id: TopicId, next: &mut Offset) -> Result<Topi
     // A broker that was only paused or cut off has served it until now.
     topics.assign(id, topic.owner).await;
     let Some(from) = tail.unshipped_from else { return Ok(id) };
-    *next = from.max(*next).max(first_needed(topics, &log));
+    *next = from.max(*next);
+    if recovers_dead_letters(&view, topic) {
+        // A job that a worker has finished here is not run again.
+        *next = first_needed(topics, &log).max(*next);
+    }
     loop {
         let read = scan::read(&log, *next, PART).await?;
         let count = read.records.len();
