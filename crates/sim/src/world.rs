@@ -177,7 +177,7 @@ impl World {
                     entry.is_void = true;
                 }
             }
-            Effect::Release { offset } | Effect::Park { offset } => {
+            Effect::Release { offset } | Effect::Evict { offset } => {
                 self.bodies.remove(offset);
             }
             Effect::DeadLetter { offset, .. } => {

@@ -2,7 +2,7 @@
 //!
 //! The engine holds many more messages than their bodies fit into memory: a key that stands still
 //! lets thousands gather behind it. So beyond [`Config::body_bytes_max`] a body that is not needed
-//! soon is parked, and read again when the message could go.
+//! soon is evicted, and read again when the message could go.
 //!
 //! Law: what is delivered or copied has its body with the driver; what is wanted is being read,
 //! waits in line for it, or for another try.
@@ -13,7 +13,7 @@ use super::{Config, Effect, Item, Note, Subscription};
 use crate::ids::{Offset, Tick};
 use std::collections::VecDeque;
 
-/// Most reads of parked messages under way.
+/// Most reads of evicted messages under way.
 const READS_MAX: usize = 16;
 /// Most messages of one such read, and most that are read together because they may go.
 pub(super) const READ_LEN_MAX: u32 = 64;
@@ -70,7 +70,7 @@ impl Bodies {
 }
 
 impl Subscription {
-    /// A parked message's body is needed.
+    /// An evicted message's body is needed.
     pub(super) fn want_body(&mut self, id: SlotId) {
         let slot = self.slots.get_mut(id);
         if !slot.has_body && !slot.is_wanted {
@@ -80,7 +80,7 @@ impl Subscription {
         }
     }
 
-    /// Asks for what is wanted. A policy may condemn thousands of parked messages at once; while
+    /// Asks for what is wanted. A policy may condemn thousands of evicted messages at once; while
     /// the bodies are full, the next ones wait until dead-letter copies are done.
     pub(super) fn read_bodies(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let has_copies = self.slots.counts().dead_lettering > self.bodies.wanted;
@@ -154,7 +154,7 @@ impl Subscription {
         }
     }
 
-    /// The driver has the body of a parked message again.
+    /// The driver has the body of an evicted message again.
     fn on_body(&mut self, item: Item, out: &mut Vec<Effect>) {
         let id = self.slots.find(item.offset).filter(|id| !self.slots.get(*id).has_body);
         let Some(id) = id else { return self.refuse(item.offset, out) };
@@ -178,9 +178,9 @@ impl Subscription {
 
     /// A message went out: its body is with the stream's queue. That of the next of its key is
     /// read while it is out.
-    pub(super) fn park_sent(&mut self, id: SlotId, out: &mut Vec<Effect>) {
+    pub(super) fn evict_sent(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         if self.bodies.are_tight(&self.config) {
-            self.park(id, out);
+            self.evict(id, out);
         }
         if let Some(follower) = self.gate.follower(&self.slots, id)
             && !self.bodies.are_full(&self.config)
@@ -189,9 +189,9 @@ impl Subscription {
         }
     }
 
-    /// Parks what the last fetch brought and could not go, newest first, as far as bytes demand
+    /// Evicts what the last fetch brought and could not go, newest first, as far as bytes demand
     /// it: at half the budget what waits for others of its key, beyond it whatever waits.
-    pub(super) fn park_newest(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn evict_newest(&mut self, out: &mut Vec<Effect>) {
         let newest = std::mem::take(&mut self.bodies.newest);
         for is_last_resort in [false, true] {
             for offset in newest.iter().rev() {
@@ -208,17 +208,17 @@ impl Subscription {
                     && slot.has_body
                     && (is_last_resort || self.gate.is_behind(&self.slots, id))
                 {
-                    self.park(id, out);
+                    self.evict(id, out);
                 }
             }
         }
     }
 
-    pub(super) fn park(&mut self, id: SlotId, out: &mut Vec<Effect>) {
+    pub(super) fn evict(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         let slot = self.slots.get_mut(id);
         slot.has_body = false;
         self.bodies.bytes -= u64::from(slot.len);
-        out.push(Effect::Park { offset: slot.offset });
+        out.push(Effect::Evict { offset: slot.offset });
     }
 
     fn is_wanted(&self, offset: Offset) -> bool {

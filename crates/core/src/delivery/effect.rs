@@ -1,7 +1,7 @@
 //! What a subscription wants done: the outputs of [`Subscription::step`](super::Subscription::step).
 //!
 //! The driver performs them in order. It keeps the body of every message that it fetched until
-//! the matching [`Effect::Release`] or [`Effect::Park`].
+//! the matching [`Effect::Release`] or [`Effect::Evict`].
 
 use super::progress::Step;
 use crate::ids::{ConsumerId, Offset};
@@ -44,16 +44,16 @@ pub enum Effect {
     },
     /// The body of this message is not needed for now and must be dropped; the engine keeps its
     /// place. A stream's queue may still have it.
-    Park {
+    Evict {
         /// Which message.
         offset: Offset,
     },
-    /// Read parked messages again and answer with `Refetched` or `RefetchFailed`. Several may be
+    /// Read evicted messages again and answer with `Refetched` or `RefetchFailed`. Several may be
     /// outstanding.
     Refetch {
         /// First offset wanted.
         from: Offset,
-        /// How many offsets, each of them parked when this was asked.
+        /// How many offsets, each of them evicted when this was asked.
         max: u32,
     },
     /// Journal a step.

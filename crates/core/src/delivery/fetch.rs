@@ -100,7 +100,7 @@ impl Subscription {
     }
 
     /// Whether more is wanted, and the bodies that are held leave room for it. A consumer that has
-    /// nothing to do is reason enough: bodies that cannot go are parked.
+    /// nothing to do is reason enough: bodies that cannot go are evicted.
     fn is_hungry(&self) -> bool {
         let window_max = self.config.window_max.max(1);
         let appetite = self.gate.appetite(window_max.max(FETCH_LEN_MIN));

@@ -230,7 +230,7 @@ pub(super) struct InOrder {
     fresh: List,
     /// Out before.
     returned: BTreeMap<Offset, SlotId>,
-    /// Delayed until now and parked. They join the returned ones once they are read: what is late
+    /// Delayed until now and evicted. They join the returned ones once they are read: what is late
     /// anyway keeps nobody waiting for the disk.
     due: BTreeMap<Offset, SlotId>,
     blocked: BTreeSet<Offset>,

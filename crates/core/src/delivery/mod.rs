@@ -90,7 +90,7 @@ pub struct Config {
     pub lookahead_max: u32,
     /// Most messages that wait for their next delivery without a place in the window.
     pub delayed_max: u32,
-    /// Bytes of bodies beyond which those not needed soon are parked.
+    /// Bytes of bodies beyond which those not needed soon are evicted.
     pub body_bytes_max: u64,
     /// Longest extension of one call, in milliseconds.
     pub lease_ms_max: u64,
@@ -226,7 +226,7 @@ impl Subscription {
         self.record_run(out);
         self.dispatch(now, out);
         self.record_run(out);
-        self.park_newest(out);
+        self.evict_newest(out);
         self.read_bodies(now, out);
         self.fetch(now, out);
     }
@@ -354,7 +354,7 @@ impl Subscription {
         let slot = self.slots.get(id);
         let (offset, attempt) = (slot.offset, slot.attempts.saturating_add(1));
         out.push(Effect::Deliver { consumer, offset, attempt, ticket });
-        self.park_sent(id, out);
+        self.evict_sent(id, out);
     }
 
     /// Moves a slot to another state; everything that follows from states is kept here.

@@ -65,7 +65,7 @@ impl Subscription {
         }
     }
 
-    /// Asks for the copy, and before it for the body if that is parked.
+    /// Asks for the copy, and before it for the body if that is evicted.
     pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         self.put(id, State::DeadLettering { retry: None });
         let slot = self.slots.get(id);

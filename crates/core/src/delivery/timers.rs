@@ -76,12 +76,12 @@ impl Timers {
 
 impl Subscription {
     /// Lets a failed message wait for its next delivery. As many as the window has keep their
-    /// bodies if there is room, so that what fails now and then is not read twice; others are parked.
+    /// bodies if there is room, so that what fails now and then is not read twice; others are evicted.
     pub(super) fn delay(&mut self, id: SlotId, until: Tick, out: &mut Vec<Effect>) {
         self.put(id, State::Delayed { until });
         let are_many = self.slots.counts().delayed > self.config.window_max;
         if self.slots.get(id).has_body && (are_many || self.bodies.are_tight(&self.config)) {
-            self.park(id, out);
+            self.evict(id, out);
         }
     }
 

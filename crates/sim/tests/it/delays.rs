@@ -79,7 +79,7 @@ impl Desk {
                         events.push(Event::Drained { consumer, count: 1 });
                     }
                     Effect::DeadLetter { offset, .. } => self.copies.push(offset),
-                    Effect::Release { offset } | Effect::Park { offset } => {
+                    Effect::Release { offset } | Effect::Evict { offset } => {
                         assert!(self.bodies.remove(&offset));
                     }
                     _ => {}

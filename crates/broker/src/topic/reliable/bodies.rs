@@ -1,4 +1,4 @@
-//! The bodies of a subscription's messages that are fetched and neither finished nor parked.
+//! The bodies of a subscription's messages that are fetched and neither finished nor evicted.
 //!
 //! Each message comes and goes once, so this is a table and no tree.
 //!

@@ -35,14 +35,14 @@ use subscription::{ReliableSubscription, Turn};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// What comes back to the topic. At most one fetch, one look at
-/// the first message and a few reads of parked messages per subscription, one restatement, and one dead
+/// the first message and a few reads of evicted messages per subscription, one restatement, and one dead
 /// letter per message in a window are on their way at a time, which bounds the channel.
 enum Completion {
     Fetched {
         subscription: SubscriptionId,
         result: Box<Result<ReadBatch, ReadError>>,
     },
-    /// Parked messages were read again, from this offset on.
+    /// Evicted messages were read again, from this offset on.
     Refetched {
         subscription: SubscriptionId,
         from: Offset,

@@ -1,7 +1,7 @@
 //! Drives the engine of one reliable subscription: performs what it decides, tells it what
 //! happened. No decision about a message is taken here.
 //!
-//! The driver keeps the bodies of messages that are fetched and neither finished nor parked; the
+//! The driver keeps the bodies of messages that are fetched and neither finished nor evicted; the
 //! engine keeps to the byte budget.
 
 use super::super::TopicIdentity;
@@ -545,7 +545,7 @@ impl ReliableSubscription {
                     queue.void(ticket);
                 }
             }
-            Effect::Release { offset } | Effect::Park { offset } => {
+            Effect::Release { offset } | Effect::Evict { offset } => {
                 self.bodies.remove(offset);
             }
             Effect::Record(step) => self.record(turn, step),

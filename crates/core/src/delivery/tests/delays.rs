@@ -20,7 +20,7 @@ fn delayed_messages_take_no_place_of_the_window() {
         expect![[r#"
             join a                 |
             publish m*9            | a<-0#1 a<-1#1
-            nack 0..8 delay=60000  | failed:0#1 a<-2#1 failed:1#1 a<-3#1 failed:2#1 park:2 a<-4#1 failed:3#1 park:3 a<-5#1 failed:4#1 park:4 a<-6#1 failed:5#1 park:5 a<-7#1 failed:6#1 park:6 a<-8#1 failed:7#1 park:7
+            nack 0..8 delay=60000  | failed:0#1 a<-2#1 failed:1#1 a<-3#1 failed:2#1 evict:2 a<-4#1 failed:3#1 evict:3 a<-5#1 failed:4#1 evict:4 a<-6#1 failed:5#1 evict:5 a<-7#1 failed:6#1 evict:6 a<-8#1 failed:7#1 evict:7
             ack 8                  | done:8
             why                    | offset 0 waits for its re-delivery in 60.0 s
             stats                  | backlog=8 waiting=8 consumers=1 attached=1
@@ -69,12 +69,12 @@ fn beyond_their_limit_delayed_messages_fill_the_window() {
         expect![[r#"
             join a                 |
             publish m*9            | a<-0#1 a<-1#1
-            nack 0..4 delay=60000  | failed:0#1 a<-2#1 failed:1#1 a<-3#1 failed:2#1 park:2 a<-4#1 failed:3#1 park:3
+            nack 0..4 delay=60000  | failed:0#1 a<-2#1 failed:1#1 a<-3#1 failed:2#1 evict:2 a<-4#1 failed:3#1 evict:3
             why                    | more than 3 messages have failed and wait for their next delivery: others go when some of these are due or acknowledged
-            nack 4 delay=60000     | failed:4#1 park:4
+            nack 4 delay=60000     | failed:4#1 evict:4
             why                    | more than 3 messages have failed and wait for their next delivery: others go when some of these are due or acknowledged
             ack 0                  | done:0 a<-5#1
-            +60s                   | 30.000s:failed:5#1(ack timeout) 30.000s:park:5 31.000s:a<-6#1 31.000s:read:5..6 60.000s:a<-1#2
+            +60s                   | 30.000s:failed:5#1(ack timeout) 30.000s:evict:5 31.000s:a<-6#1 31.000s:read:5..6 60.000s:a<-1#2
         "#]],
     );
 }
@@ -97,8 +97,8 @@ fn a_delayed_message_holds_its_key_and_no_other() {
             join a                 |
             publish k1 k2 k3 k1 k2 k3 k4 | a<-0#1
             nack 0 delay=5000      | failed:0#1 a<-1#1
-            nack 1 delay=5000      | failed:1#1 park:1 a<-2#1
-            nack 2 delay=5000      | failed:2#1 park:2 a<-6#1
+            nack 1 delay=5000      | failed:1#1 evict:1 a<-2#1
+            nack 2 delay=5000      | failed:2#1 evict:2 a<-6#1
             ack 6                  | done:6
             why                    | offset 0 waits for its re-delivery in 5.0 s
             +5s                    | 5.000s:a<-0#2
@@ -127,7 +127,7 @@ fn others_go_while_delayed_messages_are_read_again() {
         expect![[r#"
             join a                 |
             publish m*4            | a<-0#1
-            nack 0..4 delay=5000   | failed:0#1 a<-1#1 failed:1#1 park:1 a<-2#1 failed:2#1 park:2 a<-3#1 failed:3#1 park:3
+            nack 0..4 delay=5000   | failed:0#1 a<-1#1 failed:1#1 evict:1 a<-2#1 failed:2#1 evict:2 a<-3#1 failed:3#1 evict:3
             publish m*3            | a<-4#1
             hold                   |
             +5s                    |
@@ -141,7 +141,7 @@ fn others_go_while_delayed_messages_are_read_again() {
 }
 
 #[test]
-fn what_was_delayed_and_parked_is_judged_by_the_present_policy() {
+fn what_was_delayed_and_evicted_is_judged_by_the_present_policy() {
     check(
         "shared 5,30000,1000,60000,block window=1
         join a
@@ -155,7 +155,7 @@ fn what_was_delayed_and_parked_is_judged_by_the_present_policy() {
         expect![[r#"
             join a                 |
             publish m*3            | a<-0#1
-            nack 0..3 delay=5000   | failed:0#1 a<-1#1 failed:1#1 park:1 a<-2#1 failed:2#1 park:2
+            nack 0..3 delay=5000   | failed:0#1 a<-1#1 failed:1#1 evict:1 a<-2#1 failed:2#1 evict:2
             policy 0,30000,1000,60000,dlq | DLQ:0#1 read:1..3 DLQ:1#1 DLQ:2#1
             dead ok 0              | done:0
             dead ok 1              | done:1
@@ -181,9 +181,9 @@ fn delays_go_on_after_a_restart_and_hold_up_nobody_then() {
         expect![[r#"
             join a                 |
             publish m*5            | a<-0#1
-            nack 0..4 delay=5000   | failed:0#1 a<-1#1 failed:1#1 park:1 a<-2#1 failed:2#1 park:2 a<-3#1 failed:3#1 park:3 a<-4#1
+            nack 0..4 delay=5000   | failed:0#1 a<-1#1 failed:1#1 evict:1 a<-2#1 failed:2#1 evict:2 a<-3#1 failed:3#1 evict:3 a<-4#1
             restart                |
-            join a                 | park:1 park:2 park:3 a<-4#1
+            join a                 | evict:1 evict:2 evict:3 a<-4#1
             ack 4                  | done:4
             +5s                    | 5.000s:a<-0#2
             ack 0..4               | done:0 read:1..4 a<-1#2 done:1 a<-2#2 done:2 a<-3#2 done:3

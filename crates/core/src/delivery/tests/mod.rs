@@ -3,10 +3,10 @@
 mod ahead;
 mod cases;
 mod delays;
+mod evicting;
 mod failures;
 mod leases;
 mod modes;
-mod parking;
 mod random;
 mod robust;
 mod script;

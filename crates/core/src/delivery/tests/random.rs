@@ -55,9 +55,9 @@ struct World {
     out: BTreeMap<Offset, Out>,
     streams: BTreeMap<ConsumerId, ModelStream>,
     bodies: BTreeSet<Offset>,
-    parked: BTreeSet<Offset>,
+    evicted: BTreeSet<Offset>,
     fetch: Option<(Offset, u32)>,
-    /// Reads of parked messages.
+    /// Reads of evicted messages.
     reads: Vec<(Offset, u32)>,
     copies: BTreeSet<Offset>,
     /// May be finished in this step, and why not otherwise.
@@ -80,7 +80,7 @@ impl World {
             out: BTreeMap::new(),
             streams: BTreeMap::new(),
             bodies: BTreeSet::new(),
-            parked: BTreeSet::new(),
+            evicted: BTreeSet::new(),
             fetch: None,
             reads: Vec::new(),
             copies: BTreeSet::new(),
@@ -337,7 +337,7 @@ impl World {
         self.step(Event::Fetched { items, next: Offset(end) });
     }
 
-    /// The answer to a read of parked messages; some fail.
+    /// The answer to a read of evicted messages; some fail.
     fn answer_read(&mut self, place: usize, works: bool) {
         if self.reads.is_empty() {
             return;
@@ -349,7 +349,7 @@ impl World {
         let end = from.0 + u64::from(max);
         let items = self.items(from.0, end);
         for item in &items {
-            self.parked.remove(&item.offset);
+            self.evicted.remove(&item.offset);
             self.bodies.insert(item.offset);
         }
         self.step(Event::Refetched { from, items, next: Offset(end) });
@@ -387,7 +387,7 @@ impl World {
         self.newest = None;
         self.out.clear();
         self.copies.clear();
-        self.parked.clear();
+        self.evicted.clear();
     }
 
     /// A crash that loses the last `lost` records; a journal loses only its end.
@@ -488,9 +488,9 @@ impl World {
                 assert_eq!(self.fetch.replace((from, max)), None, "one fetch at a time");
             }
             Effect::Void { consumer, .. } => assert!(self.streams.contains_key(&consumer)),
-            Effect::Park { offset } => {
+            Effect::Evict { offset } => {
                 assert!(self.bodies.remove(&offset), "body {offset} was not held");
-                self.parked.insert(offset);
+                self.evicted.insert(offset);
             }
             Effect::Refetch { from, max } => self.reads.push((from, max)),
             Effect::Deliver { consumer, offset, attempt, .. } => {
@@ -552,7 +552,7 @@ impl World {
         match &step {
             Step::Finished { first, end } => {
                 for offset in first.0..end.0 {
-                    self.parked.remove(&Offset(offset));
+                    self.evicted.remove(&Offset(offset));
                     assert!(self.finished.insert(offset), "{offset} finished twice");
                     assert!(self.excused.contains(&offset), "{offset} finished without a reason");
                     if let Some(Out::Queued(consumer)) = self.out.remove(&Offset(offset)) {
@@ -585,7 +585,7 @@ impl World {
         let held = stats.waiting_redelivery + stats.dead_lettering;
         let blocked = u64::from(engine.slots.counts().blocked);
         let window_used = stats.queued + stats.in_flight + held + blocked;
-        let fetched = self.bodies.len() + self.parked.len();
+        let fetched = self.bodies.len() + self.evicted.len();
         assert_eq!((window_used + stats.ready) as usize, fetched, "a body per message, or a read");
         let Config { lookahead_max, delayed_max, .. } = engine.config();
         assert!(fetched <= (lookahead_max + delayed_max) as usize);
@@ -625,7 +625,7 @@ impl World {
                 assert!(self.progress.attempts(*offset).is_some_and(|a| a.blocked));
             }
             Why::DeadLettering { offset } => {
-                assert!(self.copies.contains(offset) || self.parked.contains(offset));
+                assert!(self.copies.contains(offset) || self.evicted.contains(offset));
             }
             Why::RateLimited { .. } => assert!(engine.next_deadline().is_some()),
             Why::AwaitingRetry { .. } | Why::DeadLetterFailing { .. } => {

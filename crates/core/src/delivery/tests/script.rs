@@ -11,7 +11,7 @@
 //! - `claim a 0#1 ack|nack|extend=MS [epoch=N]`: the same from the native wire; `extend 0 MS`
 //! - `+30s`, `+500ms`; `seek N`; `purge N`; `policy ...`; `window N`; `why`; `failing`; `stats`; `progress`
 //! - `hold`/`answer`: keep fetches back, answer them; `unreadable`: fail the one kept back; `lost`:
-//!   fail the first read of parked messages that is kept back
+//!   fail the first read of evicted messages that is kept back
 //! - `forget N`: the log has this no more; `sleep MS`: the clock moves and no timer rings
 //! - `restart`: a new engine from what was recorded; all streams are gone
 //!
@@ -48,7 +48,7 @@ struct Runner {
     eager: BTreeMap<ConsumerId, bool>,
     is_holding: bool,
     kept: Option<(Offset, u32)>,
-    /// Reads of parked messages, while fetches are kept back.
+    /// Reads of evicted messages, while fetches are kept back.
     kept_bodies: VecDeque<(Offset, u32)>,
     /// Everything that streams were given: offset and ticket.
     queues: BTreeMap<ConsumerId, Vec<(Offset, u64)>>,
@@ -283,7 +283,7 @@ impl Runner {
                 self.kept_bodies.push_back((from, max));
                 format!("read:{from}..{}", from.plus(max.into()))
             }
-            Effect::Park { offset } => format!("park:{offset}"),
+            Effect::Evict { offset } => format!("evict:{offset}"),
             Effect::Void { consumer, ticket } => {
                 let queue = self.queues.entry(consumer).or_default();
                 let offset = queue.iter().find(|entry| entry.1 == ticket).expect("it is queued").0;

@@ -1,4 +1,4 @@
-//! Bodies: what is not needed soon is parked, and read again when its turn comes.
+//! Bodies: what is not needed soon is evicted, and read again when its turn comes.
 
 use super::super::*;
 use super::script::{check, config};
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// U10, second run, with many behind the blocked key: other keys pass by, and once the block is
-/// lifted what was parked comes in order.
+/// lifted what was evicted comes in order.
 #[test]
 fn u10_thousands_behind_a_blocked_key_do_not_stop_the_others() {
     let setup = "keyshared 0,30000,1000,60000,block lookahead=65536 bytes=10000";
@@ -71,7 +71,7 @@ impl<K: Fn(u64) -> &'static str> Driver<K> {
                             events.insert(0, Event::Acked { offset, attempt: None });
                         }
                     }
-                    Effect::Release { offset } | Effect::Park { offset } => {
+                    Effect::Release { offset } | Effect::Evict { offset } => {
                         assert!(self.bodies.remove(&offset.0));
                     }
                     _ => {}
@@ -94,7 +94,7 @@ impl<K: Fn(u64) -> &'static str> Driver<K> {
 }
 
 #[test]
-fn what_waits_for_its_key_is_parked_and_read_while_the_one_before_is_out() {
+fn what_waits_for_its_key_is_evicted_and_read_while_the_one_before_is_out() {
     check(
         "keyshared 5,30000,1000,60000,block bytes=400
         join a
@@ -109,9 +109,9 @@ fn what_waits_for_its_key_is_parked_and_read_while_the_one_before_is_out() {
             join a                 |
             hold                   |
             publish k*3 j*3        |
-            answer                 | a<-0#1 park:0 a<-3#1 park:3 park:5 park:4
+            answer                 | a<-0#1 evict:0 a<-3#1 evict:3 evict:5 evict:4
             ack 0                  | done:0 a<-1#1
-            ack 3 1 4              | done:3 read:4..5 a<-4#1 park:4 read:5..6 done:1 a<-2#1 done:4 a<-5#1
+            ack 3 1 4              | done:3 read:4..5 a<-4#1 evict:4 read:5..6 done:1 a<-2#1 done:4 a<-5#1
             ack 2 5                | done:2 done:5
             why                    | drained: every message is finished
         "#]],
@@ -136,7 +136,7 @@ fn what_went_out_and_failed_is_read_again_in_order() {
         why",
         expect![[r#"
             join a                 |
-            publish m*6            | a<-0#1 park:0 a<-1#1 park:1 a<-2#1 park:2 a<-3#1 park:3
+            publish m*6            | a<-0#1 evict:0 a<-1#1 evict:1 a<-2#1 evict:2 a<-3#1 evict:3
             kill a                 | failed:0#1(consumer gone) failed:1#1(consumer gone) failed:2#1(consumer gone) failed:3#1(consumer gone)
             hold                   |
             join b                 | read:0..4
@@ -144,15 +144,15 @@ fn what_went_out_and_failed_is_read_again_in_order() {
             lost                   |
             why                    | the log cannot be read, next try in 1.0 s
             +1s                    | 1.000s:read:0..4
-            answer                 | b<-0#2 park:0 b<-1#2 park:1 b<-2#2 park:2 b<-3#2 park:3
-            ack 0..6               | done:0 b<-4#1 park:4 done:1 b<-5#1 done:2 done:3 done:4 done:5
+            answer                 | b<-0#2 evict:0 b<-1#2 evict:1 b<-2#2 evict:2 b<-3#2 evict:3
+            ack 0..6               | done:0 b<-4#1 evict:4 done:1 b<-5#1 done:2 done:3 done:4 done:5
             why                    | drained: every message is finished
         "#]],
     );
 }
 
 #[test]
-fn a_parked_message_is_read_before_it_is_dead_lettered() {
+fn an_evicted_message_is_read_before_it_is_dead_lettered() {
     check(
         "shared 0,30000,1000,60000,dlq bytes=100
         join a
@@ -167,7 +167,7 @@ fn a_parked_message_is_read_before_it_is_dead_lettered() {
         why",
         expect![[r#"
             join a                 |
-            publish m              | a<-0#1 park:0
+            publish m              | a<-0#1 evict:0
             hold                   |
             nack 0 no              | failed:0#1(no) read:0..1
             why                    | dead-letter copy of offset 0 is being written
@@ -181,7 +181,7 @@ fn a_parked_message_is_read_before_it_is_dead_lettered() {
 }
 
 #[test]
-fn a_parked_message_that_the_log_does_not_have_any_more_is_skipped_aloud() {
+fn an_evicted_message_that_the_log_does_not_have_any_more_is_skipped_aloud() {
     check(
         "exclusive 5,30000,1000,60000,block bytes=100
         join a
@@ -195,12 +195,12 @@ fn a_parked_message_that_the_log_does_not_have_any_more_is_skipped_aloud() {
         why",
         expect![[r#"
             join a                 |
-            publish m*2            | a<-0#1 park:0 a<-1#1 park:1
+            publish m*2            | a<-0#1 evict:0 a<-1#1 evict:1
             kill a                 | failed:0#1(consumer gone) failed:1#1(consumer gone)
             hold                   |
             join a                 | read:0..2
             forget 0               |
-            answer                 | gap:0..1 done:0 a<-1#2 park:1
+            answer                 | gap:0..1 done:0 a<-1#2 evict:1
             ack 1                  | done:1
             why                    | drained: every message is finished
         "#]],
