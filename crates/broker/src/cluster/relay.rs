@@ -135,12 +135,12 @@ impl Relay {
                     match next {
                         Some(Ok(message)) => return Some(Ok(message)),
                         Some(Err(status))
-                            if status.code() != Code::Unavailable
+                            if !(status.code() == Code::Unavailable || may_pass(&status))
                                 || was_replaced(status.metadata()) =>
                         {
                             return self.end(status);
                         }
-                        // Its broker ends, or the topic has moved.
+                        // Its broker ends or has died, or the topic has moved.
                         ended => {
                             (self.open, self.until) = (None, Instant::now() + HOLD);
                             match ended {
