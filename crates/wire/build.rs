@@ -12,12 +12,13 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use tonic_prost_build::FileDescriptorSet;
 
-const PROTOS: [&str; 5] = [
+const PROTOS: [&str; 6] = [
     "danube/api.proto",
     "danube/schema.proto",
     "danube/admin.proto",
     "danube/control.proto",
     "danube/stream.proto",
+    "danube/task.proto",
 ];
 
 /// Number of the field `service` within a file descriptor, as paths of comments spell it.
@@ -249,6 +250,24 @@ fn generate_consumer_server(out: &Path) {
         )
         .method(unary("ack", "Ack", "AckRequest", "AckResponse"))
         .method(unary("nack", "Nack", "NackRequest", "NackResponse"))
+        .method(unary(
+            "extend_visibility",
+            "ExtendVisibility",
+            "ExtendVisibilityRequest",
+            "ExtendVisibilityResponse",
+        ))
+        .method(unary(
+            "report_progress",
+            "ReportProgress",
+            "ReportProgressRequest",
+            "ReportProgressResponse",
+        ))
+        .method(unary(
+            "cancel_task_tree",
+            "CancelTaskTree",
+            "CancelTaskTreeRequest",
+            "CancelTaskTreeResponse",
+        ))
         .build();
     tonic_build::manual::Builder::new().build_client(false).out_dir(out).compile(&[service]);
 }

@@ -48,6 +48,8 @@ PAGES = {
     "access": "/access",
     "broker": "/broker",
     "cluster": "/cluster",
+    "tasks": "/tasks",
+    "tasks-tree": f"/tasks?root={ORDERS}@40",
     "apply": "/apply",
     "operations": "/operations",
     "operation": f"/operations/topics/seek?topic={ORDERS}&subscription={BILLING}",
@@ -67,6 +69,25 @@ class Console(Scene):
         self.addAsyncCleanup(self.browser.close)
         self.pictures = pathlib.Path(os.environ["DANUBE_PICTURES"])
         self.pictures.mkdir(parents=True, exist_ok=True)
+
+    async def test_a_person_answers_a_parked_task_and_cancels_its_tree(self):
+        steps = "/agents/steps"
+        await self.ctl("topics", "create", steps, "--intent", "task_queue")
+        await self.ctl("topics", "create-subscription", steps, "-s", "workers")
+        await self.ctl("topics", "publish", steps, "-m", "plan")
+        below = ("-a", f"x-danube-root-msg-id={steps}@0", "-a", f"x-danube-parent-msg-id={steps}@0")
+        await self.ctl("topics", "publish", steps, "-m", "pay", *below)
+        await self.ctl("tasks", "park", f"{steps}@1", "--reason", HOSTILE)
+        page = await self.open_page()
+        await page.goto("/tasks")
+        await page.get_by_role("row").filter(has_text=HOSTILE).get_by_role("link", name="Tree").click()
+        await page.get_by_role("link", name="Resume").click()
+        await page.get_by_label("answer").fill("yes")
+        await page.get_by_role("button", name="resume").click()
+        await expect(page.get_by_text("2 waiting")).to_be_visible()
+        await page.get_by_role("button", name="Cancel this tree").click()
+        await page.locator("main button.danger").click()
+        await expect(page.get_by_text("2 cancelled")).to_be_visible()
 
     async def open_page(self, size=WIDE, dark=False, script=True):
         context = await self.browser.new_context(

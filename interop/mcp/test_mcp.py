@@ -112,7 +112,9 @@ class McpTest(BrokerTest):
             await self.call(session, "create_subscription", {"topic": "/default/t", "subscription": "w"})
             templates = "templates: [{pattern: /default/agents/**, intent: task_queue}]"
             await self.call(session, "apply_desired_state", {"manifest": templates})
+            await self.call(session, "publish_message", {"topic": "/default/t", "message": "m"})
             known = {
+                "task": "/default/t@0", "root": "run-7",
                 "pattern": "/default/agents/**",
                 "topic": "/default/t", "subscription": "w", "subject": "s", "namespace": "default",
                 "key": "/topics/default/t/delivery", "manifest": "topics: [{name: /default/u}]",

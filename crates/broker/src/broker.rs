@@ -22,8 +22,10 @@ use crate::peer::{self, Peer};
 use crate::rpc::Rpc;
 use crate::schema::{NativeSchemas, Registry};
 use crate::stream;
+use crate::tasks;
 use danube_catalog::change::{
-    AcceptLog, Change, CreateNamespace, OpenLog, Outcome, StartIncarnation, UNACKED_MESSAGES_MAX,
+    AcceptLog, Change, CreateNamespace, OpenLog, Outcome, StartIncarnation, TASKS_LEVEL,
+    UNACKED_MESSAGES_MAX, UseTasks,
 };
 use danube_core::{Fault, FaultKind, Incarnation, NamespaceName};
 use danube_keys::TlsServer;
@@ -197,6 +199,9 @@ impl Broker {
         // First the log, then the catalog: a start that dies between the two is none of theirs.
         Started { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
         meta.propose(OpenLog { incarnation }, Clock::wall()).await?;
+        if options.cluster.is_none() && meta.view().level() < TASKS_LEVEL {
+            meta.propose(UseTasks {}, Clock::wall()).await?;
+        }
         let context = Context::start(options, meta, store, Some(disk), incarnation);
         let addresses = listeners.addresses;
         context.set_addresses(addresses, url);
@@ -224,6 +229,7 @@ impl Broker {
             .add_service(StorageServiceServer::new(rpc))
             .add_service(stream::server(Arc::clone(&self.context)))
             .add_service(SchemasServer::new(NativeSchemas::new(Arc::clone(&self.context.schemas))))
+            .add_service(tasks::server(&self.context))
             .add_service(registry.clone());
         let clients = match &self.context.brokers {
             Some(_) => {
@@ -245,7 +251,9 @@ impl Broker {
             None => self.serve_grpc(all, listeners.broker, for_clients, at.broker),
             Some(listener) => {
                 self.serve_grpc(clients, listeners.broker, for_clients, at.broker);
-                let admins = self.administration(Routes::new(registry));
+                let admins = self.administration(
+                    Routes::new(registry).add_service(tasks::server(&self.context)),
+                );
                 self.serve_grpc(admins, listener, for_admins, at.admin);
             }
         }

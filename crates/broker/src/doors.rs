@@ -23,7 +23,8 @@ use tonic::service::Routes;
 /// Packages of the services that administrators ask.
 const ADMIN_PACKAGES: [&str; 2] = ["danube_admin", "danube.control.v1"];
 /// Packages of those that clients ask.
-const CLIENT_PACKAGES: [&str; 3] = ["danube", "danube_schema", "danube.stream.v1"];
+const CLIENT_PACKAGES: [&str; 4] =
+    ["danube", "danube.task.v1", "danube_schema", "danube.stream.v1"];
 
 /// `routes`, served at `here`, with an answer for all that they do not serve.
 pub(crate) fn tell_strangers(routes: Routes, here: SocketAddr, at: Addresses) -> Router {

@@ -15,7 +15,7 @@ use crate::metrics::Metrics;
 use crate::options::BrokerOptions;
 use crate::storage;
 use crate::traces::Traces;
-use danube_catalog::change::{Change, Outcome};
+use danube_catalog::change::{Change, Outcome, TASKS_LEVEL};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
 use danube_catalog::{Catalog, Topic};
 use danube_core::intent::Persistence;
@@ -147,6 +147,20 @@ impl Node {
         if tokio::time::timeout(CALL_TIMEOUT, followed).await.is_err() {
             tracing::warn!(revision, "this broker does not yet work by a change of the catalog");
         }
+    }
+
+    /// Whether every broker that may come to read the log knows the steps of tasks.
+    ///
+    /// # Errors
+    /// `Precondition`, while a cluster is at the level of an earlier version.
+    pub(crate) fn check_tasks(&self) -> Result<(), Fault> {
+        if self.brokers.is_none() || self.meta.view().level() >= TASKS_LEVEL {
+            return Ok(());
+        }
+        Err(Fault::precondition(format!(
+            "tasks need format level {TASKS_LEVEL}; once all brokers run this version, raise the cluster to it: \
+             danube ctl cluster finalize-upgrade"
+        )))
     }
 
     /// Whether another broker may serve a topic that this one's catalog calls its own.

@@ -13,6 +13,7 @@ mod tests;
 
 use crate::cluster::transfer;
 use crate::node::CALL_TIMEOUT;
+use crate::schedules;
 use crate::topics::Topics;
 use danube_catalog::{Catalog, Topic};
 use danube_core::ownership::Drain;
@@ -110,6 +111,7 @@ impl Step<'_> {
         if known.is_none() {
             topics.transfers.has_come(topic.id);
         }
+        schedules::follow(topics, topic);
         if let Some(handle) = topics.if_served(topic.id).await {
             handle.follow(topics, view, name, topic).await;
         } else if topic.delivery == Delivery::Reliable {

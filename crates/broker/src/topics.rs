@@ -18,6 +18,7 @@ use crate::clock::Clock;
 use crate::cluster::copies;
 use crate::cluster::transfer::Transfers;
 use crate::node::CALL_TIMEOUT;
+use crate::schedules::{self, Schedules};
 use crate::schema::Schemas;
 use crate::storage::CUT_OFF;
 use crate::topic::{Attached, Home, Route, TopicHandle, VolatileOffsets};
@@ -26,7 +27,8 @@ use danube_catalog::change::CreateTopic;
 use danube_core::idle::Idle;
 use danube_core::ownership::{Drain, Event, State};
 use danube_core::{
-    ConsumerId, Delivery, Epoch, Fault, FaultKind, NodeId, Offset, ProducerId, TopicId, TopicName,
+    ConsumerId, Delivery, Epoch, Fault, FaultKind, Intent, NodeId, Offset, ProducerId, TopicId,
+    TopicName,
 };
 use danube_store::Bounds;
 use danube_wire::peer::Copies;
@@ -60,6 +62,7 @@ pub(crate) struct Topics {
     /// The first topic of which it is not known whether it is a bare branch, and those before it that may be.
     bare: Mutex<(TopicId, Vec<TopicId>)>,
     pub(crate) transfers: Transfers,
+    pub(crate) schedules: Schedules,
 }
 
 impl Deref for Topics {
@@ -135,6 +138,7 @@ impl Topics {
             resting: Arc::default(),
             bare: Mutex::new((TopicId(0), Vec::new())),
             transfers: Transfers::default(),
+            schedules: Schedules::default(),
         })
     }
 
@@ -320,6 +324,16 @@ impl Topics {
             Err(fault) if fault.kind == FaultKind::NotFound => {}
             found => return found,
         }
+        self.create(name, delivery, self.options.default_intent).await
+    }
+
+    /// Creates a topic for its first use: as a template says, else with `intent`, else as `delivery`.
+    pub(crate) async fn create(
+        &self,
+        name: &TopicName,
+        delivery: Delivery,
+        intent: Option<Intent>,
+    ) -> Result<TopicHandle, Fault> {
         // A template is a word of its own that such topics may be made.
         if !self.options.auto_create_topics && !self.has_template(name) {
             return Err(Fault::not_found(format!(
@@ -336,7 +350,7 @@ impl Topics {
             dead_letter_topic: None,
             implicit: true,
         };
-        let create = create.or_intent(&self.meta.view(), self.options.default_intent);
+        let create = create.or_intent(&self.meta.view(), intent);
         match self.meta.propose(create, Clock::wall()).await {
             Ok(_) => tracing::info!(topic = %name, "created for its first use"),
             // Another producer was first; or the name clashes, which `get` will tell below.
@@ -360,11 +374,14 @@ impl Topics {
     }
 
     /// Loads the topics with unfinished messages or dead letters, so that the metrics tell of them
-    /// before anybody connects.
-    pub(crate) async fn load_waiting(&self) {
+    /// before anybody connects; and has schedules fire.
+    pub(crate) async fn load_waiting(self: &Arc<Topics>) {
         let catalog = self.meta.view();
         let node = self.meta.node();
         for (index, (name, topic)) in catalog.topics().enumerate() {
+            if topic.owner == node {
+                schedules::follow(self, topic);
+            }
             if topic.delivery == Delivery::Reliable
                 && topic.owner == node
                 && (self.is_bare(topic) || self.has_waiting(name, topic))
@@ -411,7 +428,7 @@ impl Topics {
     }
 
     /// Whether messages of the topic wait for somebody.
-    fn has_waiting(&self, name: &TopicName, topic: &catalog::Topic) -> bool {
+    pub(crate) fn has_waiting(&self, name: &TopicName, topic: &catalog::Topic) -> bool {
         let log = self.store.topic(topic.id, topic.epoch);
         let bounds = log.bounds();
         let behind = |known: &catalog::Subscription| {

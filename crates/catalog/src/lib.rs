@@ -26,12 +26,14 @@ mod failover;
 mod load_manager;
 mod namespace;
 mod overrides;
+mod schedule;
 mod snapshot;
 mod storage;
 mod subject;
 mod template;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod topic;
 mod touched;
 mod write_buffer;
@@ -46,12 +48,14 @@ pub use failover::{Failover, Tail};
 pub use load_manager::{LoadManager, PROFILES, Rules, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};
+pub use schedule::Schedule;
 pub use storage::{Storage, StorageMode};
 pub use subject::{
     DEFINITIONS_LEN_MAX, HISTORY_LEN_MAX, Promise, SUBJECTS_MAX, SchemaVersion, Subject,
     SubjectEvent, SubjectRecord, VERSIONS_MAX,
 };
 pub use template::{TEMPLATES_MAX, Template};
+pub use tombstones::{TOMBSTONES_MAX, Tombstone, Tombstones};
 pub use topic::{
     Branch, CONSUMERS_MAX, Consumer, POLICIES_AHEAD_MAX, SchemaConfig, Subscription, Topic,
     TopicSchema, TopicSchemaRecord,

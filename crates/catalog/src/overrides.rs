@@ -2,10 +2,12 @@
 //!
 //! Law: what is not set here is left to the intent, the namespace and the broker, in that order.
 
+use crate::schedule::{SCHEDULES_MAX, Schedule};
 use crate::settings::{LIMITS, Limit, Limits};
 use danube_core::fault::Fault;
 use danube_core::intent::{Persistence, WalSyncMode};
 use danube_core::name::TopicName;
+use danube_core::task::{QUEUE_SETTINGS, QueuePolicy};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -39,6 +41,12 @@ pub struct TopicOverrides {
     /// For people and programs; the broker does not read them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// How its tasks are handed out: some of [`QUEUE_SETTINGS`], as they were written. Level 13.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub queue: BTreeMap<String, String>,
+    /// What the broker publishes to it, by name. Level 13.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedules: BTreeMap<String, Schedule>,
 }
 
 impl TopicOverrides {
@@ -53,6 +61,12 @@ impl TopicOverrides {
             || self.persistence.is_some()
             || self.retention_time_ms.is_some()
             || self.retention_bytes.is_some()
+            || self.has_tasks()
+    }
+
+    /// Whether something is set for tasks.
+    pub(crate) fn has_tasks(&self) -> bool {
+        !self.queue.is_empty() || !self.schedules.is_empty()
     }
 
     /// Takes over everything that `set` sets.
@@ -67,19 +81,29 @@ impl TopicOverrides {
         for (limit, value) in set.limits.iter() {
             self.limits.set(limit, Some(value));
         }
-        self.labels.extend(set.labels.iter().map(|(key, value)| (key.clone(), value.clone())));
+        self.labels.extend(set.labels.clone());
+        self.queue.extend(set.queue.clone());
+        self.schedules.extend(set.schedules.clone());
     }
 
     /// Leaves a setting to the layers below: `wal_sync_mode`, `persistence`, `retention_time_ms`,
-    /// `retention_bytes`, `dead_letter_topic`, a limit, or `labels.<key>`.
+    /// `retention_bytes`, `dead_letter_topic`, a limit, `labels.<key>`, `queue.<setting>` or `schedules.<name>`.
     ///
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid), listing the names.
     pub fn clear(&mut self, name: &str) -> Result<(), Fault> {
-        if let Some(label) = name.strip_prefix("labels.") {
-            self.labels.remove(label);
-            return Ok(());
+        match name.split_once('.') {
+            Some(("labels", label)) => drop(self.labels.remove(label)),
+            Some(("schedules", schedule)) => drop(self.schedules.remove(schedule)),
+            Some(("queue", setting)) if QUEUE_SETTINGS.iter().any(|known| known.0 == setting) => {
+                drop(self.queue.remove(setting))
+            }
+            _ => return self.clear_single(name),
         }
+        Ok(())
+    }
+
+    fn clear_single(&mut self, name: &str) -> Result<(), Fault> {
         match name.to_ascii_lowercase().replace('-', "_").as_str() {
             "wal_sync_mode" => self.wal_sync_mode = None,
             "persistence" => self.persistence = None,
@@ -91,7 +115,8 @@ impl TopicOverrides {
                 Err(_) => {
                     return Err(Fault::invalid(format!(
                         "unknown setting `{}`; known are wal_sync_mode, persistence, \
-                         retention_time_ms, retention_bytes, dead_letter_topic, labels.<key>, {}",
+                         retention_time_ms, retention_bytes, dead_letter_topic, labels.<key>, \
+                         queue.<setting>, schedules.<name>, {}",
                         name.escape_debug(),
                         LIMITS.map(Limit::as_str).join(", ")
                     )));
@@ -107,6 +132,13 @@ impl TopicOverrides {
     /// [`Invalid`](crate::FaultKind::Invalid), naming the setting.
     pub fn check(&self) -> Result<(), Fault> {
         self.limits.check()?;
+        QueuePolicy::parse(&self.queue)?;
+        if self.schedules.len() > SCHEDULES_MAX {
+            return Err(Fault::invalid(format!(
+                "a topic can have {SCHEDULES_MAX} schedules; remove one"
+            )));
+        }
+        self.schedules.iter().try_for_each(|(name, schedule)| schedule.check(name))?;
         if self.labels.len() > LABELS_MAX {
             return Err(Fault::invalid(format!(
                 "{} labels; a topic can have {LABELS_MAX}",

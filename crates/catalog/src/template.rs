@@ -124,6 +124,7 @@ impl Catalog {
         let template = self.template(self.made_by(&base)?)?;
         let source = base.source_of_dead_letters();
         let may_go = source.is_none_or(|source| self.partitions(&source).is_empty())
+            && self.topic(topic).is_none_or(|it| it.overrides.schedules.is_empty())
             && self.owner_of(&ObjectKey::Topic(base)).is_none();
         template.expires_after_idle_ms.filter(|_| may_go)
     }

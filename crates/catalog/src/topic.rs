@@ -7,7 +7,7 @@
 //! client can make grow has a bound here.
 
 use super::subject::keep_latest;
-use super::{Catalog, Failover, Map, TopicOverrides};
+use super::{Catalog, Failover, Map, Tombstones, TopicOverrides};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
 use danube_core::intent::{Delivery, Persistence, StreamSettings, WalSyncMode};
@@ -69,6 +69,9 @@ pub struct Topic {
     /// What it was made of, where it is a branch. Level 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub branch_of: Option<Branch>,
+    /// The trees of which no task starts here. Level 13.
+    #[serde(default, skip_serializing_if = "Tombstones::is_empty")]
+    pub cancelled: Tombstones,
     /// The number of the next subscription.
     pub(crate) next_subscription: SubscriptionId,
 }
@@ -107,6 +110,7 @@ impl Topic {
             first_offset: no_offset(),
             unheard_from: no_offset(),
             branch_of: None,
+            cancelled: Tombstones::default(),
             next_subscription: SubscriptionId(1),
         }
     }

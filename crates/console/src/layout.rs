@@ -15,6 +15,7 @@ use maud::{DOCTYPE, Markup, html};
 const SECTIONS: &[(&str, &str)] = &[
     ("/", "Overview"),
     ("/topics", "Topics"),
+    ("/tasks", "Tasks"),
     ("/schemas", "Schemas"),
     ("/namespaces", "Namespaces"),
     ("/access", "Access"),

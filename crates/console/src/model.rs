@@ -443,3 +443,27 @@ pub(crate) struct Binding {
     pub(crate) scope: String,
     pub(crate) resource_name: String,
 }
+
+/// `tasks list` and `tasks tree`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Tasks {
+    pub(crate) tasks: Vec<Task>,
+    pub(crate) states: BTreeMap<String, u64>,
+    pub(crate) gaps: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Task {
+    pub(crate) id: String,
+    pub(crate) subscription: Option<String>,
+    pub(crate) state: String,
+    pub(crate) detail: Option<String>,
+    pub(crate) worker: Option<String>,
+    pub(crate) since: Option<u64>,
+    pub(crate) until: Option<u64>,
+    pub(crate) attempts: u32,
+    pub(crate) status: Option<String>,
+    pub(crate) reported: Option<u64>,
+    pub(crate) root: Option<String>,
+    pub(crate) depth: usize,
+}

@@ -94,6 +94,26 @@ pub(crate) fn reason(code: &str) -> Reason {
             "So many deliveries are out unacknowledged that no more may go. See below who holds \
              them; add consumers, or allow more with another window.",
         ),
+        "key_limited" => (
+            Level::Calm,
+            "At its limits",
+            "Every key that has work runs as much as it may. The page Tasks says what each waits for.",
+        ),
+        "not_due" => (
+            Level::Calm,
+            "Nothing is due",
+            "What is left is to be delivered later, and goes by itself.",
+        ),
+        "parked" => (
+            Level::Calm,
+            "Waits for a person",
+            "What is left is parked. Resume or cancel it on the page Tasks.",
+        ),
+        "deferred_full" => (
+            Level::Warn,
+            "Too many delays",
+            "Later messages are read as these come due. Spread delayed work over more topics.",
+        ),
         "delayed_full" => (
             Level::Warn,
             "Too many retries",

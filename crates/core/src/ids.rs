@@ -69,7 +69,7 @@ number! {
     Tick(u64)
 }
 number! {
-    /// Milliseconds since the Unix epoch. For people and records; nothing is scheduled from it.
+    /// Milliseconds since the Unix epoch. For people and records, and for what they ask for by the time of day.
     WallMs(u64)
 }
 
@@ -97,10 +97,14 @@ impl SubscriptionId {
     /// Not a subscription: its cursor is where a topic begins that somebody has purged.
     pub const PURGED: SubscriptionId = SubscriptionId(u32::MAX - 1);
 
+    /// Not a subscription: its keys say when each schedule fired last, and whether the topic has had a message with
+    /// queue attributes.
+    pub const TASKS: SubscriptionId = SubscriptionId(u32::MAX - 2);
+
     /// Whether the catalog never gives this number: progress under it belongs to the broker, stays
     /// with its topic, and keeps no message.
     pub fn is_reserved(self) -> bool {
-        [SubscriptionId::REPLAY, SubscriptionId::REPLAY_END, SubscriptionId::PURGED].contains(&self)
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::TASKS
     }
 }
 

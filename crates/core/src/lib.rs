@@ -19,11 +19,13 @@ pub mod ownership;
 pub mod pattern;
 pub mod policy;
 pub mod position;
+pub mod quantity;
 pub mod rate;
 pub mod retention;
 pub mod schema;
 pub mod sequence;
 pub mod shipping;
+pub mod task;
 pub mod turns;
 
 pub use fault::{Fault, FaultKind};

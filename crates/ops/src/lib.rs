@@ -26,6 +26,7 @@ mod reference;
 pub mod schemas;
 pub mod security;
 mod session;
+pub mod tasks;
 pub mod templates;
 pub mod tier;
 pub mod tools;

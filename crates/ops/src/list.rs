@@ -3,8 +3,8 @@
 use crate::operation::{Call, Op};
 use crate::overview::Overview;
 use crate::{
-    brokers, cluster, later, manifest, metadata, namespaces, schemas, security, templates, tier,
-    topics,
+    brokers, cluster, later, manifest, metadata, namespaces, schemas, security, tasks, templates,
+    tier, topics,
 };
 use clap::{ArgMatches, Command};
 
@@ -12,6 +12,7 @@ use clap::{ArgMatches, Command};
 /// one without its last.
 pub const NOUNS: &[(&str, &str)] = &[
     ("topics", "Topics and their subscriptions"),
+    ("tasks", "Tasks: what runs, where, how far it has come, and what waits for what"),
     ("templates", "Templates: what topics are that nobody made before their first use"),
     ("namespaces", "Namespaces, which topics live in"),
     ("schemas", "Schemas: subjects, their versions, and what they promise"),
@@ -61,6 +62,15 @@ pub static OPS: &[Op] = &[
     Op::of::<topics::ConfigureSchema>(),
     Op::of::<topics::SetValidationPolicy>(),
     Op::of::<topics::GetSchemaConfig>(),
+    Op::of::<tasks::List>(),
+    Op::of::<tasks::Get>(),
+    Op::of::<tasks::Tree>(),
+    Op::of::<tasks::Cancel>(),
+    Op::of::<tasks::Park>(),
+    Op::of::<tasks::Resume>(),
+    Op::of::<tasks::Schedule>(),
+    Op::of::<tasks::Schedules>(),
+    Op::of::<tasks::Unschedule>(),
     Op::of::<templates::List>(),
     Op::of::<templates::Get>(),
     Op::of::<templates::Delete>(),
@@ -285,6 +295,7 @@ mod tests {
                 ("topics", "discard"),
                 ("topics", "purge"),
                 ("topics", "force-move"),
+                ("tasks", "cancel"),
                 ("templates", "delete"),
                 ("schemas", "delete"),
                 ("namespaces", "delete"),

@@ -13,6 +13,7 @@ use danube_wire::proto::danube_admin::namespace_admin_client::NamespaceAdminClie
 use danube_wire::proto::danube_admin::security_admin_client::SecurityAdminClient;
 use danube_wire::proto::danube_admin::topic_admin_client::TopicAdminClient;
 use danube_wire::proto::danube_schema::schema_registry_client::SchemaRegistryClient;
+use danube_wire::proto::task::tasks_client::TasksClient;
 use tokio::sync::OnceCell;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -92,6 +93,11 @@ impl Session {
     /// As [`channel::connect`]; so for the others.
     pub async fn control(&self) -> Result<ControlClient, OpError> {
         Ok(ControlClient::new(self.channel().await?).max_decoding_message_size(ANSWER_LEN_MAX))
+    }
+
+    /// The service for tasks.
+    pub async fn tasks(&self) -> Result<TasksClient, OpError> {
+        Ok(TasksClient::new(self.channel().await?).max_decoding_message_size(ANSWER_LEN_MAX))
     }
 
     /// The compatible topic service.

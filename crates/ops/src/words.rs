@@ -10,6 +10,7 @@ use danube_core::Intent;
 use danube_core::intent::{INTENT_NAMES, Persistence, WalSyncMode};
 use danube_core::policy::SubscriptionType;
 use danube_core::schema::{Compatibility, JsonLevel, ProtobufLevel, SchemaType};
+use danube_core::task::{STATES, has_ended};
 use std::ffi::OsStr;
 
 /// The words, and what is taken for one of them.
@@ -30,6 +31,11 @@ pub(crate) fn permission() -> Words {
 pub(crate) fn principal_type() -> Words {
     let known = PrincipalKind::ALL.map(PrincipalKind::as_str);
     words(known, |text| PrincipalKind::parse(text).is_ok())
+}
+
+pub(crate) fn task_state() -> Words {
+    let unfinished = STATES.into_iter().filter(|state| !has_ended(state));
+    Words { known: PossibleValuesParser::new(unfinished), takes: |_| false }
 }
 
 pub(crate) fn scope() -> Words {

@@ -6,6 +6,7 @@ use crate::consumer::ConsumerBuilder;
 use crate::error::Error;
 use crate::producer::ProducerBuilder;
 use crate::schema::Schema;
+use crate::tasks::Opened;
 use danube_wire::connect::{Credentials, Token};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use std::time::Duration;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Client {
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) opened: Arc<Opened>,
 }
 
 /// Credentials and time limits of a client; made with [`Client::builder`].
@@ -279,6 +281,9 @@ impl ClientBuilder {
         let connector = &mut self.options.connector;
         connector.check(&self.url)?;
         connector.credentials = std::mem::take(&mut connector.credentials).beyond(&self.url);
-        Ok(Client { cluster: Arc::new(Cluster::new(self.url, self.options)) })
+        Ok(Client {
+            cluster: Arc::new(Cluster::new(self.url, self.options)),
+            opened: Arc::default(),
+        })
     }
 }

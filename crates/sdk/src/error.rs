@@ -95,6 +95,30 @@ pub enum Error {
         /// The broker's sentence.
         reason: String,
     },
+    /// Nobody receives from the topic, so the request was not published.
+    #[error(
+        "nobody answers on topic `{topic}`; start a worker there, or submit the task instead of waiting for it"
+    )]
+    NoResponder {
+        /// The topic.
+        topic: String,
+    },
+    /// A request was published, and whoever had it did not reply.
+    #[error(
+        "request `{task}` has no reply: its lease ended, it was cancelled, or the reply was lost; it may still run, see danube ctl tasks get {task}"
+    )]
+    ResponderLost {
+        /// The request.
+        task: String,
+    },
+    /// The reply to a request says that it failed.
+    #[error("request `{task}` failed: {reason}")]
+    Failed {
+        /// The request.
+        task: String,
+        /// The responder's words.
+        reason: String,
+    },
     /// The producer or consumer was closed by this program.
     #[error("{who} is closed; open another one")]
     Closed {

@@ -28,6 +28,8 @@
 //! # }
 //! ```
 //!
+//! For work that takes long, or has a reply, there are [`Client::submit`], [`Client::request_reply`] and [`Client::worker`].
+//!
 //! # What is promised
 //!
 //! - A message is stored when its [`Receipt`] (or [`Producer::send`]) says so, as durably as its
@@ -53,16 +55,19 @@ pub mod measured;
 mod message;
 mod producer;
 mod schema;
+mod tasks;
 mod trace_context;
 mod typed;
 
 pub use client::{Client, ClientBuilder};
 pub use consumer::{Ack, Consumer, ConsumerBuilder, Extension, Message, Position};
 pub use danube_core::FaultKind;
+pub use danube_core::task::{Keep, Priority};
 pub use error::Error;
 pub use message::{Attributes, MessageId, NewMessage};
 pub use producer::{Producer, ProducerBuilder, Receipt, Receipts, SchemaChoice};
 pub use schema::Schema;
+pub use tasks::{Outcome, Park, Schedule, Task, Worker, WorkerBuilder};
 pub use typed::{TypedConsumer, TypedMessage, TypedProducer};
 
 /// The programs of the guide compile.

@@ -7,7 +7,7 @@ use danube_wire::stream;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A message to be published: a payload, and what goes with it.
 ///
@@ -105,6 +105,11 @@ impl NewMessage {
         self
     }
 
+    /// Payload, routing key and attributes.
+    pub(crate) fn into_parts(self) -> (Bytes, Option<String>, Vec<(String, String)>) {
+        (self.payload, self.key, self.attributes)
+    }
+
     /// The routing key.
     pub(crate) fn key_ref(&self) -> Option<&str> {
         self.key.as_deref()
@@ -132,8 +137,11 @@ pub type Attributes = HashMap<String, String>;
 
 /// Milliseconds since the Unix epoch; 0 on a machine whose clock stands before it.
 pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// What all messages of one producer on one topic partition have in common.

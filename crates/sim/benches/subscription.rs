@@ -118,7 +118,12 @@ fn run(case: &Case, total: u64) -> u64 {
                 keys[(offset.wrapping_mul(7_919) % case.keys as u64) as usize].clone()
             };
             let items = (from.0..next.0)
-                .map(|offset| Item { offset: Offset(offset), key: key(offset), len: 100 })
+                .map(|offset| Item {
+                    offset: Offset(offset),
+                    key: key(offset),
+                    len: 100,
+                    task: None,
+                })
                 .collect();
             turn.push(Event::Fetched { items, next });
         }

@@ -276,7 +276,7 @@ impl Ledger {
                 self.acked.clear();
                 self.reopen();
             }
-            Step::Delivered { .. } | Step::Delayed { .. } => {}
+            Step::Delivered { .. } | Step::Delayed { .. } | Step::Task(_) => {}
         }
     }
 

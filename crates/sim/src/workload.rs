@@ -6,6 +6,7 @@ use crate::chance::Chance;
 use crate::world::World;
 use crate::{Failure, Mutant, Report};
 use danube_core::delivery::{Config, Event};
+use danube_core::task::QueuePolicy;
 use danube_core::{
     Backoff, ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, Tick, TopicName,
 };
@@ -41,8 +42,12 @@ impl Workload {
             lookahead_max: 1 + chance.below(60) as u32,
             delayed_max: *chance.pick(&[2, 1_000]),
             body_bytes_max: *chance.pick(&[100, 400, 1_000, 100_000]),
-            lease_ms_max: 4_000,
-            lease_total_ms_max: 9_000,
+            queue: QueuePolicy {
+                lease_ms_max: 4_000,
+                lease_total_ms_max: 9_000,
+                ..QueuePolicy::default()
+            }
+            .into(),
             ..Config::new(kind, policy(&mut chance), window_max)
         };
         let consumers = 1 + chance.below(6);

@@ -184,7 +184,7 @@ impl World {
                 self.need_body(*offset)?;
                 self.copies.insert(*offset);
             }
-            Effect::Record(_) | Effect::Note(_) => {}
+            Effect::Record(_) | Effect::Note(_) | Effect::Revoke { .. } => {}
         }
         Ok(())
     }
@@ -321,7 +321,7 @@ impl World {
             .filter_map(|offset| {
                 let key = self.ledger.log[offset as usize]?;
                 let key = Arc::from(format!("{}{}", char::from(b'a' + key % 3), key / 3));
-                Some(Item { offset: Offset(offset), key, len: BODY_LEN })
+                Some(Item { offset: Offset(offset), key, len: BODY_LEN, task: None })
             })
             .collect();
         self.bodies.extend(items.iter().map(|item| item.offset));

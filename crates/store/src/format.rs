@@ -14,3 +14,4 @@ pub(crate) mod header;
 pub(crate) mod input;
 pub(crate) mod lineage;
 pub(crate) mod step;
+mod task;

@@ -37,3 +37,9 @@ pub mod control {
 pub mod stream {
     include!(concat!(env!("OUT_DIR"), "/danube.stream.v1.rs"));
 }
+
+/// Package `danube.task.v1`: tasks from outside their deliveries.
+#[allow(missing_docs, clippy::all, clippy::unwrap_used, rust_2018_idioms)]
+pub mod task {
+    include!(concat!(env!("OUT_DIR"), "/danube.task.v1.rs"));
+}

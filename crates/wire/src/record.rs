@@ -11,6 +11,7 @@
 use crate::proto::danube::{MsgId, StreamMessage};
 use crate::protobuf::{Broken, Fields, Value};
 use bytes::Bytes;
+use danube_core::task::attribute::PREFIX;
 use danube_core::{Offset, ProducerId, SubscriptionName, TopicName, WallMs};
 use prost::Message;
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use thiserror::Error;
 mod encode;
 pub mod header;
 pub mod native;
+mod task;
 
 pub use encode::{body_len, encode, encode_trusted};
 
@@ -80,7 +82,9 @@ impl From<Broken> for RecordError {
 pub struct Record {
     bytes: Bytes,
     /// Where the message begins: behind the header, if there is one.
-    body: usize,
+    body: u32,
+    /// Whether it has any attribute of a task.
+    is_task: bool,
     producer_id: ProducerId,
     publish_time: WallMs,
     producer_name: Span,
@@ -141,7 +145,8 @@ impl Record {
         }
         let mut record = Record {
             bytes: Bytes::new(),
-            body,
+            body: body as u32,
+            is_task: false,
             producer_id,
             publish_time: WallMs(0),
             producer_name: Span::default(),
@@ -174,7 +179,8 @@ impl Record {
                 self.routing_key = Some(text(bytes, range)?.into());
             }
             (ATTRIBUTES, Value::Delimited(range)) => {
-                entry(bytes, range)?;
+                let (key, _) = entry(bytes, range)?;
+                self.is_task |= bytes[key].starts_with(PREFIX.as_bytes());
             }
             (MSG_ID | SUBSCRIPTION_NAME, _) => return Err(RecordError::DeliveryField(number)),
             (REQUEST_ID..=ROUTING_KEY, _) => return Err(RecordError::WireType(number)),
@@ -236,7 +242,7 @@ impl Record {
 
     /// The message as stored: protobuf, without `msg_id` and `subscription_name`.
     pub fn body(&self) -> &[u8] {
-        &self.bytes[self.body..]
+        &self.bytes[self.body as usize..]
     }
 
     /// The whole record, as [`Record::parse`] took it.
@@ -253,7 +259,7 @@ impl Record {
         offset: Offset,
         subscription: Option<&SubscriptionName>,
     ) -> StreamMessage {
-        let stored = StreamMessage::decode(self.bytes.slice(self.body..))
+        let stored = StreamMessage::decode(self.bytes.slice(self.body as usize..))
             .expect("parse refuses whatever a client could not decode");
         StreamMessage {
             msg_id: Some(MsgId {
@@ -271,13 +277,17 @@ impl Record {
         str_at(&self.bytes, &range).expect("parse checks every text")
     }
 
-    fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
-        Fields::within(&self.bytes, self.body..self.bytes.len()).filter_map(|field| match field {
-            Ok((ATTRIBUTES, Value::Delimited(range))) => {
-                let (key, value) = entry(&self.bytes, range).expect("parse checks every attribute");
-                Some((self.text(key), self.text(value)))
+    /// All attributes as they lie, without a copy.
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
+        Fields::within(&self.bytes, self.body as usize..self.bytes.len()).filter_map(|field| {
+            match field {
+                Ok((ATTRIBUTES, Value::Delimited(range))) => {
+                    let (key, value) =
+                        entry(&self.bytes, range).expect("parse checks every attribute");
+                    Some((self.text(key), self.text(value)))
+                }
+                _ => None,
             }
-            _ => None,
         })
     }
 }

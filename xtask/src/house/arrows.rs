@@ -24,7 +24,15 @@ const TABLE: &[Row] = &[
     Row {
         name: "danube-catalog",
         ours: &["danube-core"],
-        others: Some(&["rpds", "saphyr-parser", "serde", "serde_json", "thiserror"]),
+        others: Some(&[
+            "croner",
+            "jiff",
+            "rpds",
+            "saphyr-parser",
+            "serde",
+            "serde_json",
+            "thiserror",
+        ]),
     },
     Row {
         name: "danube-schema",

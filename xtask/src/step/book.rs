@@ -1,6 +1,6 @@
 //! Step `book`: does what the pages of `docs/` say, literally, each page with a broker of its own.
 //!
-//! Commands find the binary just built as `danube`, Python programs the published official client.
+//! Commands find the binary just built as `danube`, Python programs the published official client and ours.
 //! Pages name the usual ports; the free ones that this broker has take their place before a block
 //! runs. Pages that are generated or only explain (`adr`, `formats`, `reference`) have no commands.
 //!
@@ -75,6 +75,7 @@ fn take(
     let path = binaries.iter().map(|path| path.to_path_buf()).chain(std::env::split_paths(&own));
     let path = std::env::join_paths(path).context("the path of a folder has a colon")?;
     environment.push(("PATH", path.to_string_lossy().into_owned()));
+    environment.push(("PYTHONPATH", ground.root.join("python/src").display().to_string()));
     // What a command remembers for its user goes there.
     environment.push(("HOME", folder.display().to_string()));
     environment.push(("XDG_CONFIG_HOME", folder.display().to_string()));

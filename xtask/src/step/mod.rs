@@ -11,6 +11,7 @@ mod fuzz;
 mod newcomer;
 mod observability;
 mod package;
+mod python_tasks;
 mod test;
 pub mod tour;
 
@@ -40,6 +41,11 @@ pub const STEPS: &[Step] = &[
         name: "python-client",
         about: "the published Python client works",
         run: clients::python,
+    },
+    Step {
+        name: "python-tasks",
+        about: "our Python package builds, is typed and works",
+        run: python_tasks::run,
     },
     Step { name: "mcp-client", about: "the official MCP client works", run: clients::mcp },
     Step {

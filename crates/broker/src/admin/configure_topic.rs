@@ -30,6 +30,8 @@ pub(super) async fn call(
             .transpose()?,
         limits: request.limits.into_iter().map(named).collect::<Result<Limits, Fault>>()?,
         labels: request.labels.into_iter().collect(),
+        queue: request.queue.into_iter().collect(),
+        ..TopicOverrides::default()
     };
     let change = ConfigureTopic { topic: topic.clone(), set, clear: request.clear };
     let outcome = context.change_by(change, caller.by("")).await?;

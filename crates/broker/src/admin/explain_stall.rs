@@ -69,6 +69,9 @@ fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Opt
             "look at what its consumer does with the message; it comes back when its time is up"
                 .to_owned()
         }
+        "key_limited" | "not_due" | "deferred_full" | "parked" => {
+            format!("see what its tasks wait for: danube ctl tasks list --topic {topic}")
+        }
         "delayed_full" | "awaiting_retry" => {
             format!("see what fails, and why: danube ctl topics describe {topic}")
         }

@@ -13,6 +13,7 @@ use danube_catalog::change::ForgetTails;
 use danube_catalog::{Catalog, Tail, Topic};
 use danube_core::intent::Persistence;
 use danube_core::ownership::Drain;
+use danube_core::task::attribute::SCHEDULE;
 use danube_core::{Fault, NodeId, Offset, TopicId};
 use danube_store::ReadLimit;
 use danube_wire::peer::Copies;
@@ -109,10 +110,15 @@ async fn recover(topics: &Topics, id: TopicId, next: &mut Offset) -> Result<Topi
             let record = Record::parse(stored).map_err(unreadable)?;
             let mut message = record.to_message(name, "", offset, None);
             message.attributes.insert(header::RECOVERED_FROM.into(), format!("{node}:{offset}"));
-            Ok(record::encode_trusted(record.producer_id(), &message))
+            // The heir has not had the note of this firing either, and has made up for it.
+            let is_firing = record.attribute(SCHEDULE).is_some()
+                && record.attribute(header::ORIGINAL_TOPIC).is_none();
+            Ok((!is_firing).then(|| record::encode_trusted(record.producer_id(), &message)))
         });
-        let records = marked.collect::<Result<_, Fault>>()?;
-        copies::publish(topics, Copies { topic: id.0, records, ..Copies::default() }).await?;
+        let records: Vec<_> = marked.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;
+        if !records.is_empty() {
+            copies::publish(topics, Copies { topic: id.0, records, ..Copies::default() }).await?;
+        }
         tracing::warn!(topic = %name, count, first = %read.start, "messages that a failover had left behind are published again");
         *next = read.next;
     }

@@ -8,17 +8,25 @@ use danube_catalog::access::Permission::{self, ManageTopic, Produce};
 use danube_catalog::security::Target;
 use danube_catalog::{Catalog, is_audit_topic};
 use danube_core::name::{PrincipalName, RoleName};
+use danube_core::task::TaskId;
 use danube_core::{
     ConsumerId, Fault, FaultKind, NamespaceName, ProducerId, SchemaId, SubjectName,
     SubscriptionName, TopicId, TopicName,
 };
 use danube_wire::proto::danube::health_check_request::ClientType;
-use danube_wire::proto::{control, danube, danube_admin as admin, danube_schema as schema, stream};
+use danube_wire::proto::{
+    control, danube, danube_admin as admin, danube_schema as schema, stream, task,
+};
 use std::fmt;
 
 /// Calls that take messages away for good.
-const REMOVING: [&str; 2] =
-    ["/danube_admin.TopicAdmin/DeleteTopic", "/danube.control.v1.Control/PurgeTopic"];
+const REMOVING: [&str; 5] = [
+    "/danube.ConsumerService/CancelTaskTree",
+    "/danube.task.v1.Tasks/CancelTasks",
+    "/danube.task.v1.Tasks/ParkTask",
+    "/danube_admin.TopicAdmin/DeleteTopic",
+    "/danube.control.v1.Control/PurgeTopic",
+];
 
 /// On what somebody needs a right.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,6 +116,10 @@ pub(crate) trait Names {
 
 fn topic(name: &str) -> Result<About, Fault> {
     TopicName::parse(name).map(About::Topic)
+}
+
+fn of_task(id: &str) -> Result<About, Fault> {
+    id.parse().map(|id: TaskId| About::Topic(id.topic))
 }
 
 fn namespace(name: &str) -> Result<About, Fault> {
@@ -208,12 +220,28 @@ names! {
     danube::ReceiveRequest: |it, view| topic_with(view, ConsumerId(it.consumer_id).topic());
     danube::AckRequest: |it, _| sent(it.msg_id.as_ref());
     danube::NackRequest: |it, _| sent(it.msg_id.as_ref());
+    danube::ExtendVisibilityRequest: |it, _| sent(it.msg_id.as_ref());
+    danube::ReportProgressRequest: |it, _| sent(it.msg_id.as_ref());
+    danube::CancelTaskTreeRequest: |it, _| topic(&it.topic_name);
     danube::TopicLookupRequest: |it, _| topic(&it.topic);
     danube::HealthCheckRequest: |it, view| topic_with(view, match it.client() {
         ClientType::Producer => ProducerId(it.id).topic(),
         ClientType::Consumer => ConsumerId(it.id).topic(),
     });
     danube::ListSegmentDescriptorsRequest: |it, _| topic(&it.topic);
+
+    task::ListTasksRequest: |_it, _| Ok(About::Unknown);
+    task::CancelTasksRequest: |it, _| topic(&it.topic);
+    task::CreateQueueRequest: |it, _| topic(&it.topic);
+    task::ParkTaskRequest: |it, _| of_task(&it.task);
+    task::ResumeTaskRequest: |it, _| of_task(&it.task);
+    task::ProbeTaskRequest: |it, _| topic(&it.topic);
+    task::ListSchedulesRequest: |it, _| topic(&it.topic);
+    // It publishes in the name of whoever sets it.
+    task::SetScheduleRequest: |it, _| topic(&it.topic), and on(
+        Produce,
+        it.schedule.as_ref().map(|_| it.topic.as_str()),
+    );
 
     schema::RegisterSchemaRequest: |it, _| subject(&it.subject);
     schema::GetSchemaRequest: |it, view| schema_with(view, it.schema_id);

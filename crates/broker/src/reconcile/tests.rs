@@ -200,7 +200,7 @@ async fn a_topic_that_is_made_again_has_nothing_of_the_old_one() {
     let refused = before.settle(subscription(), ack).await.expect_err("it is gone");
     assert_eq!(refused.kind, FaultKind::Retry);
     let refused = before
-        .open(consumer, Wire::Native { in_flight_max: None })
+        .open(consumer, Wire::Native { in_flight_max: None, concurrency: None })
         .await
         .map(|_| ())
         .expect_err("it is gone");

@@ -1,11 +1,11 @@
 //! Attaching a consumer to a subscription, which is made if it is new; for both wires.
 //!
 //! Law: the catalog learns of a new subscription, and of a consumer that comes back by its id alone, before the client
-//! gets that, so that it is good after a restart.
+//! gets that, so that it is good after a restart. It never learns of a subscription for replies.
 
 use crate::clock::Clock;
 use crate::context::Context;
-use crate::topic::{Subscribe, TopicHandle};
+use crate::topic::{Subscribe, TopicHandle, ephemeral};
 use danube_catalog::change::{AttachConsumer, Change};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionType, TopicName};
 use std::sync::Arc;
@@ -27,6 +27,10 @@ pub(crate) async fn attach(
     start: Option<Offset>,
 ) -> Result<(TopicHandle, ConsumerId), Fault> {
     let handle = context.topics.get_or_make(topic).await?;
+    if let Some(record) = ephemeral(handle.identity(), &wish) {
+        let consumer = handle.attach(wish, record).await?;
+        return Ok((handle, consumer));
+    }
     let end = handle.admit(wish.clone()).await?;
     let view = context.meta.view();
     // A worker that shares with others, and says who it is when it comes back, need not outlive a restart: if it

@@ -8,11 +8,14 @@
 
 mod ack;
 pub(crate) mod attach;
+mod cancel_task_tree;
 mod create_producer;
+mod extend_visibility;
 mod health_check;
 mod list_segment_descriptors;
 mod nack;
 mod receive_messages;
+mod report_progress;
 mod send_message;
 mod spread;
 mod subscribe;
@@ -78,6 +81,9 @@ impl ConsumerService for Rpc {
     }));
     unary!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
     unary!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
+    attributed!("ConsumerService", extend_visibility, extend_visibility::call, proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse);
+    attributed!("ConsumerService", report_progress, report_progress::call, proto::ReportProgressRequest => proto::ReportProgressResponse);
+    unary!("ConsumerService", cancel_task_tree, cancel_task_tree::call, proto::CancelTaskTreeRequest => proto::CancelTaskTreeResponse);
 }
 
 impl Discovery for Rpc {
@@ -104,7 +110,7 @@ impl StorageService for Rpc {
     );
 }
 
-/// What an ack or nack is about.
+/// What an ack, a nack or an extension is about.
 struct Settled {
     topic: TopicName,
     subscription: SubscriptionName,

@@ -75,6 +75,7 @@ async fn publish(
         payload: &request.payload,
     };
     handle.gate().check(context, tagged)?;
+    handle.admit_task(request.attributes.iter().map(|(name, value)| (&**name, &**value)))?;
     let record = record::encode(producer, &request);
     handle.publish(context, producer, name, &[record]).await
 }

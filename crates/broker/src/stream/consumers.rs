@@ -12,12 +12,13 @@ use crate::guard::Pass;
 use crate::rpc::attach;
 use crate::scan;
 use crate::topic::{
-    Claim, ClientHandle, OpenedStream, Outcome, QueueReader, Stay, Subscribe, Verdict, Wire,
+    Claim, ClientHandle, OpenedStream, Outcome, QueueReader, Stay, Subscribe, Verdict, Wire, park,
+    words,
 };
 use crate::topics::{Rest, Topics};
 use danube_catalog::access::Permission;
 use danube_catalog::change::CreateSubscription;
-use danube_core::delivery::AttemptId;
+use danube_core::delivery::{AttemptId, Report};
 use danube_core::name::ConsumerName;
 use danube_core::{
     ConsumerId, Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId,
@@ -51,7 +52,10 @@ impl Wish {
             pattern: None,
         };
         let start = convert::stream_position(request.start);
-        let wire = Wire::Native { in_flight_max: NonZeroU32::new(request.in_flight_max) };
+        let wire = Wire::Native {
+            in_flight_max: NonZeroU32::new(request.in_flight_max),
+            concurrency: NonZeroU32::new(request.concurrency),
+        };
         Ok(Wish { subscribe, start, wire })
     }
 
@@ -104,6 +108,9 @@ pub(super) async fn join(
     let Wish { subscribe, start: wanted, wire } = wish.as_ref().map_err(Fault::clone)?;
     let name = TopicName::parse(topic)?;
     pass.allow(context, Permission::Consume, &name)?;
+    if let Wire::Native { concurrency: Some(_), .. } = wire {
+        context.check_tasks()?;
+    }
     let view = context.meta.view();
     let keeps = view.topic(&name).is_none_or(|topic| topic.delivery == Delivery::Reliable);
     let is_elsewhere = view.topic(&name).is_some_and(|topic| topic.owner != context.meta.node());
@@ -157,7 +164,8 @@ pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
     let Some((consumer, seat)) = outbox.seat(queue) else {
         // It has left the topic, perhaps without knowing it yet.
         let stale = claims(request, ConsumerId(0)).0;
-        return outbox.settled(proto::Settled { queue, id, stale, ..Default::default() });
+        let has_left = !outbox.has(queue);
+        return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
     };
     let (ranges, claims) = claims(request, seat.id);
     if claims.is_empty() {
@@ -192,6 +200,20 @@ fn claims(request: proto::Settle, consumer: ConsumerId) -> (Vec<proto::Range>, V
     let extensions = request.extensions.into_iter().filter_map(|extension| {
         Some((extension.range?, Verdict::Extend { by_ms: extension.by_ms }))
     });
+    let of_one = |range: proto::Range| proto::Range { count: 1, ..range };
+    let reports = request.reports.into_iter().filter_map(|it| {
+        let (checkpoint, status) = (it.checkpoint.map(Into::into), it.status.as_deref().map(words));
+        Some((
+            of_one(it.range?),
+            Verdict::Report(Box::new(Report { checkpoint, status, ..Report::default() })),
+        ))
+    });
+    let parks = request.parks.into_iter().filter_map(|it| {
+        Some((of_one(it.range?), park(&it.reason, it.timeout_ms, it.default_answer)))
+    });
+    let rest = request
+        .holds_no_other
+        .then(|| (of_one(proto::Range::default()), Verdict::Reclaim(consumer)));
     let claim = |(range, verdict): (proto::Range, Verdict)| {
         let first = Offset(range.first);
         let number = range.attempt;
@@ -199,7 +221,7 @@ fn claims(request: proto::Settle, consumer: ConsumerId) -> (Vec<proto::Range>, V
         let end = first.plus(range.count.into());
         (range, Claim { first, end, attempt, verdict })
     };
-    acks.chain(nacks).chain(extensions).map(claim).unzip()
+    reports.chain(acks).chain(nacks).chain(extensions).chain(parks).chain(rest).map(claim).unzip()
 }
 
 /// Adds what became of the claim of `range`.

@@ -210,6 +210,11 @@ impl Outbox {
         self.tell(|state| state.turns.give(consumer, messages.into(), bytes));
     }
 
+    /// Whether a queue is there, at its topic or resting.
+    pub(super) fn has(&self, queue: u32) -> bool {
+        self.state.lock().queues.contains_key(&queue)
+    }
+
     /// The consumer that a queue belongs to, and its place at the topic.
     pub(super) fn seat(&self, queue: u32) -> Option<(u32, Arc<Seat>)> {
         let state = self.state.lock();
@@ -234,10 +239,11 @@ impl Outbox {
     }
 
     /// A queue is at its topic again, or cannot be.
-    pub(super) fn returned(&self, queue: u32, joined: Result<Joined, Refused>) {
+    pub(super) fn returned(self: &Arc<Outbox>, queue: u32, joined: Result<Joined, Refused>) {
         self.tell(|state| match joined {
             Ok(Joined { seat, reader, .. }) => match state.queues.get_mut(&queue) {
                 Some(known) => {
+                    tell_revoked(&reader, Arc::downgrade(self), queue);
                     known.place = Place::AtTopic(Arc::new(seat), reader);
                     state.turns.ready(queue);
                 }
@@ -280,6 +286,21 @@ impl Serves for Outbox {
             Some(Role::Consumer { topic, subscription, id })
         }));
     }
+}
+
+/// Has the client hear of deliveries that are taken away; they are no more than it holds.
+fn tell_revoked(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32) {
+    reader.on_revoked(Box::new(move |offset, attempt| {
+        let range = proto::Range {
+            first: offset.0,
+            count: 1,
+            attempt: attempt.number,
+            epoch: attempt.epoch,
+        };
+        if let Some(outbox) = outbox.upgrade() {
+            outbox.settled(proto::Settled { queue, stale: vec![range], ..Default::default() });
+        }
+    }));
 }
 
 fn refusal(
@@ -352,6 +373,7 @@ impl State {
         let (consumer_id, cursor) = (seat.id.0, cursor.0);
         let told = proto::Joined { consumer, queue, topic: topic.clone(), consumer_id, cursor };
         self.ready.joined.push(told);
+        tell_revoked(&reader, outbox.clone(), queue);
         let waker = Waker::from(Arc::new(Bell { outbox, queue }));
         let place = Place::AtTopic(Arc::new(seat), reader);
         self.queues.insert(queue, Queue { consumer, topic, place, waker });

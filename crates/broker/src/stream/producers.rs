@@ -25,6 +25,7 @@ use danube_store::{Appended, Appends, RecordBatchBuilder};
 use danube_wire::convert;
 use danube_wire::limit::too_long;
 use danube_wire::proto::stream as proto;
+use danube_wire::record::Record;
 use danube_wire::record::native::{self, Checked, Wrapping};
 use danube_wire::stream::{Batch, EncodedMessages};
 use futures::FutureExt;
@@ -278,7 +279,7 @@ fn lay_out(
     // What holds for all of them is asked once.
     let rules = BatchRules {
         context,
-        topic: &topic.identity().name,
+        handle: &topic,
         len_max: topic.limit(Limit::MaxMessageSize),
         gate: topic.gate().as_it_is(),
     };
@@ -313,7 +314,7 @@ fn lay_out(
 /// What a message of a batch has to keep to.
 struct BatchRules<'a> {
     context: &'a Context,
-    topic: &'a TopicName,
+    handle: &'a TopicHandle,
     len_max: u32,
     gate: schema::Passage<'a>,
 }
@@ -321,15 +322,21 @@ struct BatchRules<'a> {
 impl BatchRules<'_> {
     /// Whether the message at `range` can be stored.
     fn check(&self, bytes: &Bytes, range: Range<usize>) -> Result<Checked, Fault> {
-        let BatchRules { context, topic, len_max, gate } = self;
+        let BatchRules { context, handle, len_max, gate } = self;
+        let topic = &handle.identity().name;
         if range.len() > *len_max as usize {
             return Err(too_long(topic, range.len(), *len_max));
         }
-        let checked = native::check(bytes, range)
+        let checked = native::check(bytes, range.clone())
             .map_err(|error| Fault::invalid(format!("topic `{topic}`: {error}; encode it anew")))?;
         let (schema_id, schema_version) = (checked.schema_id, checked.schema_version);
         let payload = &bytes[checked.payload.clone()];
         gate.check(context, Tagged { schema_id, schema_version, payload })?;
+        if checked.is_task
+            && let Ok(record) = Record::parse_body(bytes.slice(range))
+        {
+            handle.admit_task(record.entries())?;
+        }
         Ok(checked)
     }
 }

@@ -15,6 +15,7 @@ use super::handle::Shared;
 use super::message::{AccessMode, BatchFault, Message, OpenedStream, PublishBatch, Subscribe};
 use super::reliable::ReliableTopic;
 use super::stream::{Ended, Wire};
+use super::tasks::TaskCall;
 use super::vitals::Measured;
 use crate::clock::Clock;
 use danube_catalog as catalog;
@@ -226,11 +227,23 @@ impl TopicActor {
                 }
             }
             Message::Purge { to, reply } => self.dispatch.purge(now, to, reply),
+            Message::Tasks(call) => self.on_tasks(now, *call),
             Message::LogGrew => {}
             Message::Describe { reply } => {
                 let _ = reply.send(Ok(self.describe(now)));
             }
         }
+    }
+
+    fn on_tasks(&mut self, now: Tick, call: TaskCall) {
+        if let TaskCall::Interrupted { .. } = call {
+            // Who has cancelled is answered once that holds here, however far behind the news of the catalog is.
+            self.follow(now);
+        }
+        let name = |id| self.consumers.get(&id).map(|it| it.name.to_string());
+        self.dispatch.tasks(now, call, &|id| {
+            name(id).unwrap_or_else(|| format!("consumer {id}, which is away"))
+        });
     }
 
     /// Brings settings and subscriptions up to the catalog.
@@ -239,6 +252,7 @@ impl TopicActor {
         // One that is gone is about to end.
         let Some((_, record)) = view.topic_by_id(self.shared.topic.id) else { return };
         self.shared.entrance.settings_changed();
+        self.dispatch.cancel(now, &record.cancelled);
         self.dispatch.settings_changed(now);
         for (name, id) in self.dispatch.subscriptions() {
             // One that was made again is another one.
@@ -375,7 +389,11 @@ impl TopicActor {
 
     /// Removes a subscription that nobody has used for too long, here and from the catalog.
     fn expire(&mut self, subscription: SubscriptionName) {
+        let is_listed = self.dispatch.subscriptions().iter().any(|(name, _)| *name == subscription);
         self.unsubscribed(&subscription);
+        if !is_listed {
+            return;
+        }
         let change = Change::DeleteSubscription(DeleteSubscription {
             topic: self.shared.topic.name.clone(),
             subscription: subscription.clone(),

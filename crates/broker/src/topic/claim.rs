@@ -6,8 +6,10 @@
 //! Law: an outcome is told only when a restart would know of it.
 
 use super::message::Reply;
-use danube_core::delivery::{Answer, AttemptId, Event};
-use danube_core::{Fault, Offset};
+use super::stream::Granted;
+use danube_core::delivery::{Answer, AttemptId, Event, Park, REASON_LEN_MAX, Report};
+use danube_core::{ConsumerId, Fault, Offset};
+use std::sync::Arc;
 
 /// Most messages of the claims of one request.
 pub(crate) const CLAIMED_LEN_MAX: u64 = 10_000;
@@ -38,6 +40,25 @@ pub(crate) enum Verdict {
     },
     /// It takes longer: so many milliseconds from now. 0 gives it back uncounted.
     Extend { by_ms: u64 },
+    /// It takes longer, and has come so far.
+    Report(Box<Report>),
+    /// It waits for a person.
+    Park(Box<Park>),
+    /// It goes on, with this answer.
+    Resume(Arc<[u8]>),
+    /// Of no message: the worker has spoken of all that it holds.
+    Reclaim(ConsumerId),
+}
+
+/// A wait as both wires say it: 0 is no timeout.
+pub(crate) fn park(reason: &str, timeout_ms: u64, default: Vec<u8>) -> Verdict {
+    let timeout_ms = Some(timeout_ms).filter(|ms| *ms > 0);
+    Verdict::Park(Box::new(Park { reason: words(reason), timeout_ms, default: default.into() }))
+}
+
+/// As much as is kept of what is said for people.
+pub(crate) fn words(text: &str) -> Arc<str> {
+    text[..text.floor_char_boundary(REASON_LEN_MAX)].into()
 }
 
 /// What became of a claim.
@@ -68,6 +89,10 @@ impl Claim {
                 Event::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }
             }
             Verdict::Extend { by_ms } => Event::Extended { offset, attempt, by_ms: *by_ms },
+            Verdict::Report(report) => Event::Reported { offset, attempt, report: report.clone() },
+            Verdict::Park(park) => Event::Parked { offset, attempt, park: park.clone() },
+            Verdict::Resume(answer) => Event::Resumed { offset, answer: Arc::clone(answer) },
+            Verdict::Reclaim(consumer) => Event::Reclaimed { consumer: *consumer },
         }
     }
 }
@@ -106,6 +131,8 @@ pub(super) enum Waiting {
     Moved(Reply<()>),
     /// Claims were taken in.
     Claimed(Settling, Vec<Outcome>),
+    /// Leases were granted to a worker.
+    Granted(Granted),
 }
 
 impl Waiting {
@@ -115,6 +142,8 @@ impl Waiting {
         match self {
             Waiting::Moved(reply) => drop(reply.send(result)),
             Waiting::Claimed(done, outcomes) => done(result.map(|()| outcomes)),
+            // A queue on a full disk is still to be worked off.
+            Waiting::Granted(granted) => granted.release(),
         }
     }
 }

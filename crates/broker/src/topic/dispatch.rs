@@ -11,6 +11,7 @@ use super::claim::{Claim, Settling};
 use super::describe::SubscriptionDescription;
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
 use super::stream::{Ended, Wire};
+use super::tasks::TaskCall;
 use super::vitals::Sums;
 use danube_catalog as catalog;
 use danube_core::{
@@ -97,7 +98,7 @@ pub(super) trait Dispatch: Send {
     /// yet.
     fn follow(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription);
 
-    /// The subscriptions that there are.
+    /// The subscriptions that it has from the catalog.
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)>;
 
     /// Puts the cursor of a subscription and takes back what its streams have not taken. Answers
@@ -112,6 +113,12 @@ pub(super) trait Dispatch: Send {
 
     /// Removes everything below `to`, for every subscription; `reply` hears when a restart would know.
     fn purge(&mut self, now: Tick, to: Offset, reply: Reply<()>);
+
+    /// Applies the tombstones that are new.
+    fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones);
+
+    /// Answers a call about tasks; `name` knows the consumers.
+    fn tasks(&mut self, now: Tick, call: TaskCall, name: &dyn Fn(ConsumerId) -> String);
 
     /// Lets a subscription go; its consumers are told `fault`.
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault);

@@ -277,7 +277,7 @@ impl TopicHandle {
         })
     }
 
-    async fn call<T>(&self, make: impl FnOnce(Reply<T>) -> Message) -> Result<T, Fault> {
+    pub(super) async fn call<T>(&self, make: impl FnOnce(Reply<T>) -> Message) -> Result<T, Fault> {
         let (reply, answer) = oneshot::channel();
         self.answered(self.send(make(reply)), answer).await
     }

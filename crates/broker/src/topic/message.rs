@@ -6,6 +6,7 @@
 use super::claim::{Claim, Settling};
 use super::describe::TopicDescription;
 use super::stream::{QueueReader, Wire};
+use super::tasks::TaskCall;
 use danube_catalog as catalog;
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::sequence::{Opened, SequenceRefusal};
@@ -169,6 +170,8 @@ pub(crate) enum Message {
         to: Offset,
         reply: Reply<()>,
     },
+    /// Something about tasks.
+    Tasks(Box<TaskCall>),
     /// Somebody else has appended to the topic's log; the turn itself looks.
     LogGrew,
     Describe {

@@ -22,13 +22,14 @@ mod publish;
 mod reliable;
 mod route;
 mod stream;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod vitals;
 
-pub(crate) use claim::{Claim, Outcome, Verdict};
+pub(crate) use claim::{Claim, Outcome, Verdict, park, words};
 pub(crate) use describe::{SubscriptionDescription, TopicDescription};
-pub(crate) use fanout::VolatileOffsets;
+pub(crate) use fanout::{VolatileOffsets, ephemeral};
 pub(crate) use handle::{Attached, ClientHandle, Stay, TopicHandle};
 pub(crate) use message::{
     AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe,
@@ -36,6 +37,7 @@ pub(crate) use message::{
 pub(crate) use route::{Home, Route};
 pub use stream::ConsumerStream;
 pub(crate) use stream::{Ended, QueueReader, Terms, Wire};
+pub(crate) use tasks::{REORDERS, SeenTask, Wanted, reorders, task_keys};
 pub(crate) use vitals::Vital;
 
 use arc_swap::ArcSwap;

@@ -11,6 +11,7 @@ use super::message::{BatchFault, Message, PublishBatch};
 use super::{TopicHandle, TopicIdentity};
 use crate::node::Node;
 use bytes::{BufMut, Bytes};
+use danube_core::delivery::ProgressRecord;
 use danube_core::name::ProducerName;
 use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
 use danube_store::{AppendError, Appended, Appends, RecordBatchBuilder, TopicLog};
@@ -98,6 +99,29 @@ impl TopicHandle {
             drop(held);
         });
         self.answered(async { Ok(()) }, answer).await
+    }
+
+    /// Appends the broker's own messages, if there are any, in one record with what it notes of them. It waits for as long as the
+    /// log takes: who gave up earlier could not know what the notes say.
+    pub(crate) async fn append_noted(
+        &self,
+        records: Vec<Bytes>,
+        notes: Vec<ProgressRecord>,
+    ) -> Result<(), Fault> {
+        let (topic, sync) = (&self.0.topic, WalSyncMode::FsyncBatch);
+        let Some(log) = &self.0.log else { return Ok(()) };
+        self.0.home.storage.check(topic.persistence())?;
+        let (_held, began) = (self.hold()?, self.0.home.clock.elapsed());
+        let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
+        let (reply, answer) = oneshot::channel();
+        match count {
+            0 => log.record(notes, sync, |result| drop(reply.send(result.map(|()| None)))),
+            _ => log.append_with(records, vec![(log.clone(), notes)], sync, |result| {
+                drop(reply.send(result.map(Some)))
+            }),
+        }
+        let appended = answer.await.unwrap_or(Err(AppendError::Closed)).transpose();
+        appended.map_or(Ok(()), |result| self.copied(result, count, len, began))
     }
 
     /// Counts copies that the log has answered, and has the topic offer them.

@@ -8,8 +8,9 @@
 //! hands out more than [`Wire::queue_len_max`], and the fan-out drops the oldest.
 
 use crate::peer::Role;
+use danube_core::delivery::AttemptId;
 use danube_core::ownership::Drain;
-use danube_core::{ConsumerId, Fault, SubscriptionId};
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionId};
 use danube_wire::delivery::{Delivery, Envelope};
 use danube_wire::status::to_status;
 use danube_wire::stream::Delivered;
@@ -33,6 +34,8 @@ pub(crate) enum Wire {
     Native {
         /// Messages that its subscription is to have out at most.
         in_flight_max: Option<NonZeroU32>,
+        /// Messages that it holds at most, if it is a worker.
+        concurrency: Option<NonZeroU32>,
     },
 }
 
@@ -50,6 +53,8 @@ impl Wire {
         match self {
             // The attempts that its client holds back for the application begin one after the other.
             Wire::Compatible => 1,
+            // Who takes over from it must know what it has.
+            Wire::Native { concurrency: Some(_), .. } => 1,
             Wire::Native { .. } => self.queue_len_max() / 2,
         }
     }
@@ -129,6 +134,8 @@ pub(super) struct Signals {
     waits: AtomicBool,
     /// Something has completed that the actor did not look at.
     has_completed: AtomicBool,
+    /// The topic has had a message with queue attributes.
+    reorders: AtomicBool,
     drained: Mutex<Drained>,
     closed: Mutex<Vec<StreamKey>>,
 }
@@ -144,6 +151,16 @@ impl Signals {
     /// Wakes the actor; many wake-ups before it runs are one.
     pub(super) fn wake(&self) {
         self.wake.notify_one();
+    }
+
+    /// Whether the topic has had a message with queue attributes.
+    pub(super) fn reorders(&self) -> bool {
+        self.reorders.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_reorders(&self) {
+        self.reorders.store(true, Ordering::Release);
+        self.wake();
     }
 
     /// Tells the actor to end.
@@ -225,6 +242,35 @@ struct Shared {
     drained_max: u32,
     /// The client said goodbye.
     is_clean: AtomicBool,
+    revoke: OnceLock<Revoke>,
+}
+
+/// Tells a client that it holds a delivery no more, whether or not it has credit.
+type Revoke = Box<dyn Fn(Offset, AttemptId) + Send + Sync>;
+
+/// What a worker's queue has besides. A delivery leaves it only once its lease is journaled, or a restart would give the task to a
+/// second worker.
+#[derive(Default)]
+struct Grants {
+    /// The last ticket of each epoch of leases, and that epoch.
+    epochs: VecDeque<(u64, u32)>,
+    /// The last ticket that may leave.
+    released: u64,
+}
+
+/// Deliveries that wait for the journal: those of this queue, up to this ticket.
+pub(super) struct Granted(Arc<Shared>, u64);
+
+impl Granted {
+    pub(super) fn release(self) {
+        let mut queue = self.0.queue.lock();
+        if let Some(grants) = &mut queue.grants {
+            grants.released = grants.released.max(self.1);
+        }
+        let waker = queue.waker.take();
+        drop(queue);
+        waker.into_iter().for_each(Waker::wake);
+    }
 }
 
 impl Shared {
@@ -253,11 +299,22 @@ struct Queue {
     items: VecDeque<(u64, Option<Delivered>)>,
     bytes: usize,
     terms: Terms,
+    grants: Option<Box<Grants>>,
     waker: Option<Waker>,
     end: End,
 }
 
 impl Queue {
+    /// Up to which ticket deliveries may leave together, and on what terms.
+    fn next_terms(&mut self) -> (u64, Terms) {
+        let (Some(grants), Some((first, _))) = (&mut self.grants, self.items.front()) else {
+            return (u64::MAX, self.terms);
+        };
+        while grants.epochs.pop_front_if(|(last, _)| *last < *first).is_some() {}
+        let (last, epoch) = grants.epochs.front().copied().unwrap_or_default();
+        (last.min(grants.released), Terms { epoch, ..self.terms })
+    }
+
     /// Takes void entries off the front; answers how many.
     fn skip_void(&mut self) -> u32 {
         let mut skipped = 0;
@@ -323,7 +380,15 @@ impl ConsumerQueue {
         let queue = Mutex::new(Queue::default());
         let drained = AtomicU32::new(0);
         let is_clean = AtomicBool::new(false);
-        let shared = Arc::new(Shared { key, signals, queue, drained, drained_max, is_clean });
+        let shared = Arc::new(Shared {
+            key,
+            signals,
+            queue,
+            drained,
+            drained_max,
+            is_clean,
+            revoke: OnceLock::new(),
+        });
         ConsumerQueue { shared, aside: Vec::new() }
     }
 
@@ -352,6 +417,40 @@ impl ConsumerQueue {
     pub(super) fn fill(&mut self, ticket: u64, delivery: Delivered) -> bool {
         self.aside.push((ticket, delivery));
         self.aside.len() == 1
+    }
+
+    /// Holds back what was put aside, if `epoch_of` knows leases for it.
+    pub(super) fn hold_back(
+        &self,
+        epoch_of: impl FnOnce(Offset) -> Option<u32>,
+    ) -> Option<Granted> {
+        let (ticket, last) = self.aside.last()?;
+        let epoch = epoch_of(last.offset)?;
+        let mut queue = self.shared.queue.lock();
+        let epochs = &mut queue.grants.get_or_insert_default().epochs;
+        epochs.pop_back_if(|(_, before)| *before == epoch);
+        epochs.push_back((*ticket, epoch));
+        Some(Granted(Arc::clone(&self.shared), *ticket))
+    }
+
+    /// Makes all entries void, if the connection could have taken the first one, `ticket`, and has not. It skips them when it has
+    /// credit again, which is how the topic hears of that.
+    pub(super) fn withdraw(&self, ticket: u64) -> bool {
+        let mut queue = self.shared.queue.lock();
+        let is_left = queue.items.front().is_some_and(|first| first.0 == ticket)
+            && ticket <= queue.next_terms().0;
+        if is_left {
+            queue.items.iter_mut().for_each(|entry| entry.1 = None);
+            queue.bytes = 0;
+        }
+        is_left
+    }
+
+    /// Tells the client that it holds a delivery no more, where its wire can.
+    pub(super) fn revoke(&self, offset: Offset, attempt: AttemptId) {
+        if let Some(revoke) = self.shared.revoke.get() {
+            revoke(offset, attempt);
+        }
     }
 
     /// Adds what was put aside; answers how many deliveries those are, and their bytes.
@@ -451,7 +550,9 @@ impl QueueReader {
         let mut queue = shared.queue.lock();
         let mut drained = queue.skip_void();
         let mut took = false;
-        while let Some((_, Some(next))) = queue.items.front()
+        let (last, terms) = queue.next_terms();
+        while let Some((ticket, Some(next))) = queue.items.front()
+            && *ticket <= last
             && fits(next)
             && let Some((_, Some(delivery))) = queue.items.pop_front()
         {
@@ -468,7 +569,7 @@ impl QueueReader {
             queue.waker = Some(cx.waker().clone());
         }
         if took {
-            return Poll::Ready(Some(Ok(queue.terms)));
+            return Poll::Ready(Some(Ok(terms)));
         }
         match std::mem::replace(&mut queue.end, End::Told) {
             End::Open => {
@@ -478,6 +579,11 @@ impl QueueReader {
             End::Pending(ended) => Poll::Ready(Some(Err(ended))),
             End::Told => Poll::Ready(None),
         }
+    }
+
+    /// Says how the client is told of a delivery that is taken away.
+    pub(crate) fn on_revoked(&self, revoke: Revoke) {
+        self.shared.revoke.get_or_init(|| revoke);
     }
 
     /// Says goodbye: what the consumer holds goes back and is not counted as an attempt.

@@ -91,6 +91,7 @@ fn like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp) -> Topic {
     Topic {
         schema: first.schema.clone(),
         overrides: first.overrides.clone(),
+        cancelled: first.cancelled.clone(),
         subscriptions: first
             .subscriptions
             .iter()

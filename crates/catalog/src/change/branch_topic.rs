@@ -94,6 +94,8 @@ impl BranchTopic {
                 let mut made = Topic::new(id, stamp.at, topic.delivery, settings, subject);
                 made.schema = topic.schema.clone();
                 made.overrides = topic.overrides.clone();
+                // A branch is for what was; nothing is to run twice because of it.
+                made.overrides.schedules.clear();
                 // What is shared was for others: nobody is to do their work again unless he asks for it.
                 made.unheard_from = *end;
                 made.branch_of = Some(Branch { source: from.clone(), id: topic.id, end: *end });

@@ -50,6 +50,12 @@ pub struct ConfigureTopic {
 }
 
 impl ConfigureTopic {
+    /// Whether it sets or clears something for tasks.
+    pub(super) fn is_of_tasks(&self) -> bool {
+        self.set.has_tasks()
+            || self.clear.iter().any(|it| it.starts_with("queue.") || it.starts_with("schedules."))
+    }
+
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let partitions = catalog.partitions(&self.topic);
         if partitions.is_empty() {
@@ -64,7 +70,7 @@ impl ConfigureTopic {
             if self.set.needs_log() && topic.delivery == Delivery::NonReliable {
                 return Err(Fault::precondition(format!(
                     "topic `{name}` is NonReliable: nothing is stored there, so it has neither \
-                     a wal_sync_mode nor persistence nor retention"
+                     a wal_sync_mode nor persistence nor retention, and no queue or schedules"
                 )));
             }
             topic.overrides.merge(&self.set);

@@ -16,6 +16,7 @@ mod apply_steps;
 mod assign_topic;
 mod attach_consumer;
 mod branch_topic;
+mod cancel_tree;
 mod configure_load_manager;
 mod configure_storage;
 mod configure_topic;
@@ -57,6 +58,7 @@ mod start_incarnation;
 mod take_over;
 #[cfg(test)]
 mod tests;
+mod use_tasks;
 
 pub use accept_log::AcceptLog;
 pub use add_partitions::AddPartitions;
@@ -65,6 +67,7 @@ pub use apply_steps::{APPLY_STEPS_MAX, ApplyStep, ApplySteps, StepResult};
 pub use assign_topic::AssignTopic;
 pub use attach_consumer::{AttachConsumer, KEY_FILTER_LEN_MAX, KEY_FILTERS_MAX};
 pub use branch_topic::BranchTopic;
+pub use cancel_tree::CancelTree;
 pub use configure_load_manager::ConfigureLoadManager;
 pub use configure_storage::ConfigureStorage;
 pub use configure_topic::ConfigureTopic;
@@ -104,6 +107,7 @@ pub use set_template::SetTemplate;
 pub use set_validation_policy::SetValidationPolicy;
 pub use start_incarnation::StartIncarnation;
 pub use take_over::{CopiedTopic, TakeOver};
+pub use use_tasks::{TASKS_LEVEL, UseTasks};
 
 use crate::{AUDIT_TOPIC, Catalog, ObjectKey, Promise, too_new};
 use danube_core::fault::Fault;
@@ -116,7 +120,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The highest format level that this version can apply.
-pub const LEVEL: u32 = 12;
+pub const LEVEL: u32 = 13;
 
 /// What the proposer stamped on a command, so that nobody reads a clock while applying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -294,6 +298,10 @@ pub enum Change {
     ConfigureLoadManager(ConfigureLoadManager),
     /// Says whether a broker has much more to do than others. Level 12.
     SetBrokerBusy(SetBrokerBusy),
+    /// Cancels a tree of tasks on a topic. Level 13.
+    CancelTree(CancelTree),
+    /// Says that the log may have the steps of tasks. Level 13.
+    UseTasks(UseTasks),
 }
 
 impl Change {
@@ -341,6 +349,8 @@ impl Change {
             | Change::ConfigureTopicSchema(_)
             | Change::SetValidationPolicy(_)
             | Change::AdoptSchemaSubject(_) => 3,
+            Change::ConfigureTopic(change) if change.is_of_tasks() => TASKS_LEVEL,
+            Change::SetTemplate(change) if change.template.overrides.has_tasks() => TASKS_LEVEL,
             Change::ConfigureTopic(change) if change.set.persistence.is_some() => {
                 level_of(change.set.persistence)
             }
@@ -373,6 +383,7 @@ impl Change {
             | Change::FinalizeUpgrade(_)
             | Change::RemoveBroker(_) => 11,
             Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
+            Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
     }
 
@@ -419,6 +430,8 @@ impl Change {
             Change::SetBrokerState(_) => set_broker_state::OUTCOMES,
             Change::LoseBroker(_) => lose_broker::OUTCOMES,
             Change::RemoveBroker(_) => remove_broker::OUTCOMES,
+            Change::UseTasks(_) => use_tasks::OUTCOMES,
+            Change::CancelTree(_) => cancel_tree::OUTCOMES,
             Change::SetBrokerBusy(_) => set_broker_busy::OUTCOMES,
             Change::ConfigureLoadManager(_) => configure_load_manager::OUTCOMES,
             Change::FinalizeUpgrade(_) => finalize_upgrade::OUTCOMES,
@@ -483,6 +496,8 @@ impl Change {
             | Change::ForgetTails(_)
             | Change::FinalizeUpgrade(_)
             | Change::SetBrokerBusy(_)
+            | Change::CancelTree(_)
+            | Change::UseTasks(_)
             | Change::LoseBroker(_) => None,
             Change::ConfigureLoadManager(_) => Some(ObjectKey::LoadManager),
             Change::ForceMove(change) => Some(ObjectKey::Broker(change.broker)),
@@ -538,6 +553,8 @@ impl Change {
             Change::SetBrokerState(change) => change.apply(catalog, stamp),
             Change::LoseBroker(change) => change.apply(catalog, stamp),
             Change::RemoveBroker(change) => change.apply(catalog, stamp),
+            Change::UseTasks(change) => change.apply(catalog, stamp),
+            Change::CancelTree(change) => change.apply(catalog, stamp),
             Change::SetBrokerBusy(change) => change.apply(catalog, stamp),
             Change::ConfigureLoadManager(change) => change.apply(catalog, stamp),
             Change::FinalizeUpgrade(change) => change.apply(catalog, stamp),
@@ -609,6 +626,8 @@ change_from!(
     FinalizeUpgrade,
     ConfigureLoadManager,
     SetBrokerBusy,
+    CancelTree,
+    UseTasks,
     RemoveBroker
 );
 

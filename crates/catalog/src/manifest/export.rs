@@ -164,6 +164,8 @@ fn settings(text: &mut String, found: &Fields) {
     nested(text, 2, "schema", found, &[]);
     nested(text, 2, "policies", found, &[]);
     nested(text, 2, "labels", found, &[]);
+    nested(text, 2, "queue", found, &[]);
+    nested(text, 2, "schedules", found, &[]);
 }
 
 fn retention(text: &mut String, found: &Fields) {

@@ -7,6 +7,7 @@ use crate::access::Permission;
 use crate::settings::{LIMITS, Limit};
 use crate::{PROFILES, STRATEGIES};
 use danube_core::intent::INTENT_NAMES;
+use danube_core::task::QUEUE_SETTINGS;
 use serde_json::{Map, Value, json};
 
 /// The schema; `docs/manifest.schema.json` is this.
@@ -193,6 +194,8 @@ fn topic(policies: &Value) -> Value {
             ]},
             "policies": policies,
             "labels": {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}},
+            "queue": queue(),
+            "schedules": {"type": "object", "additionalProperties": schedule(), "description": "By their names"},
             "schema": object("", json!({
                 "subject": {"type": "string"},
                 "validation": {"enum": ["none", "warn", "enforce"]},
@@ -206,9 +209,36 @@ fn topic(policies: &Value) -> Value {
     )
 }
 
+fn queue() -> Value {
+    let settings = QUEUE_SETTINGS.map(|(name, default, about)| {
+        let about = format!("{about} (default: {default})");
+        (name.to_owned(), json!({"type": ["string", "integer"], "description": about}))
+    });
+    object("How its tasks are handed out", Map::from_iter(settings).into(), &[])
+}
+
+fn schedule() -> Value {
+    let keys = json!({
+        "cron": {"type": "string", "description": "Minute, hour, day, month, weekday; seconds may stand before them"},
+        "every": {"type": "string", "description": "Instead of cron: 30s, 5m, 1h"},
+        "timezone": {"type": "string", "default": "UTC", "description": "Of cron, such as Europe/Vienna"},
+        "message": {"type": "string", "description": "The payload"},
+        "key": {"type": "string", "description": "The routing key"},
+        "attributes": {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}},
+    });
+    object("A message that the broker publishes again and again", keys, &[])
+}
+
 /// Keys that templates do not have.
-const OF_TOPICS_ONLY: [&str; 6] =
-    ["name", "partitions", "subscriptions", "dispatch_strategy", "schema_subject", "storage_mode"];
+const OF_TOPICS_ONLY: [&str; 7] = [
+    "name",
+    "partitions",
+    "subscriptions",
+    "schedules",
+    "dispatch_strategy",
+    "schema_subject",
+    "storage_mode",
+];
 
 /// As a topic, but for what only one that is there can have.
 fn template(policies: &Value) -> Value {

@@ -162,6 +162,12 @@ fn own(own: &TopicOverrides) -> Fields {
     for (limit, value) in own.limits.iter() {
         put(&policy(limit.as_str()), json!(value));
     }
+    for (name, value) in &own.queue {
+        put(&format!("queue.{name}"), json!(value));
+    }
+    for (name, schedule) in &own.schedules {
+        put(&format!("schedules.{name}"), json!(schedule));
+    }
     for (label, value) in &own.labels {
         put(&format!("labels.{label}"), json!(value));
     }

@@ -16,11 +16,11 @@ mod json_schema;
 mod live;
 mod node;
 mod plan;
-mod quantity;
 mod read;
 #[cfg(test)]
 mod tests;
 
+pub use danube_core::quantity::{duration_ms, lifetime_s, size};
 pub use declare::{Declared, Manifest, SchemaSource};
 pub use drift::{Drift, Drifted, drift};
 pub use export::export;
@@ -28,7 +28,6 @@ pub use json_schema::json_schema;
 pub use live::{fields, revision};
 pub use node::{Mark, Node, NodeValue};
 pub use plan::{Action, FieldChange, Item, Options, Plan, SchemaFacts, candidates, plan};
-pub use quantity::{duration_ms, lifetime_s, size};
 pub use read::read;
 
 /// What is wrong at some place of a manifest.

@@ -109,6 +109,10 @@ fn topic_lines(
         let Setting { value, origin } = settings.drop_finished;
         lines.push(line("drop_finished", value.to_string(), "", origin));
     }
+    for (name, ..) in danube_core::task::QUEUE_SETTINGS {
+        let set = topic.overrides.queue.get(name);
+        lines.extend(set.map(|value| line(name, value.clone(), "", Origin::Override)));
+    }
     for limit in LIMITS {
         let Setting { value, origin } = settings.limit(limit);
         let shown = limited(Setting { value: value.into(), origin }, "no limit");

@@ -21,6 +21,8 @@ use crate::{Catalog, Topic};
 use danube_core::intent::{Delivery, Persistence, WalSyncMode};
 use danube_core::name::TopicName;
 use danube_core::retention::Retention;
+use danube_core::task::QueuePolicy;
+use std::sync::Arc;
 
 /// Which layer a value comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +106,8 @@ pub struct TopicSettings {
     pub retention_bytes: Setting<u64>,
     /// Whether messages that every subscription has finished may go at once.
     pub drop_finished: Setting<bool>,
+    /// How its tasks are handed out.
+    pub queue: Arc<QueuePolicy>,
     /// Whether messages stay, whatever their age, until there is a subscription.
     waits_for_subscription: bool,
     limits: [Setting<u32>; LIMITS.len()],
@@ -125,6 +129,10 @@ impl TopicSettings {
             None => Setting::new(given.unwrap_or(0), profile),
         };
         let keeps = Retention::by_default(name, topic.settings.as_ref());
+        // It was checked when it was set.
+        let queue = QueuePolicy::parse(&own.queue).unwrap_or_default();
+        // A topic that keeps finished messages anyway must not lose them sooner by it.
+        let finished_ms = queue.keep_finished_ms.filter(|_| keeps.drop_finished);
         let namespace = catalog.namespace(&name.namespace()).map(|known| &known.policies);
         let limit = |limit: Limit| {
             let of_namespace = || namespace.and_then(|policies| policies.get(limit));
@@ -148,13 +156,17 @@ impl TopicSettings {
                 topic.persistence(),
                 if own.persistence.is_some() { Override } else { profile },
             ),
-            retention_time_ms: layered(own.retention_time_ms, keeps.time_ms),
+            retention_time_ms: layered(own.retention_time_ms.or(finished_ms), keeps.time_ms),
             retention_bytes: layered(own.retention_bytes, keeps.bytes),
-            drop_finished: Setting::new(keeps.drop_finished, profile),
+            drop_finished: match finished_ms {
+                Some(_) => Setting::new(false, Override),
+                None => Setting::new(keeps.drop_finished, profile),
+            },
             waits_for_subscription: topic
                 .settings
                 .as_ref()
                 .is_some_and(|settings| settings.intent.waits_for_subscription()),
+            queue: Arc::new(queue),
             limits: LIMITS.map(limit),
         }
     }

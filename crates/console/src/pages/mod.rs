@@ -16,6 +16,7 @@ mod overview;
 mod schemas;
 mod seek;
 mod subscription;
+mod tasks;
 mod topic;
 mod topics;
 
@@ -58,6 +59,7 @@ pub(crate) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
                 _ => Err(nothing()),
             }
         }
+        ["tasks"] => tasks::show(shared, request).await,
         ["schemas"] => schemas::list(shared).await,
         ["schemas", subject] => schemas::one(shared, request, subject).await,
         ["namespaces"] => namespaces::list(shared).await,

@@ -42,6 +42,11 @@ struct Read {
 }
 
 impl Bodies {
+    /// Has a message read.
+    pub fn want(&mut self, offset: Offset) {
+        self.line.push_back(offset);
+    }
+
     /// Whether no more should be read ahead.
     pub fn are_full(&self, config: &Config) -> bool {
         self.bytes >= config.body_bytes_max
@@ -76,7 +81,7 @@ impl Subscription {
         if !slot.has_body && !slot.is_wanted {
             slot.is_wanted = true;
             self.bodies.wanted += 1;
-            self.bodies.line.push_back(slot.offset);
+            self.bodies.want(slot.offset);
         }
     }
 
@@ -129,7 +134,10 @@ impl Subscription {
         out: &mut Vec<Effect>,
     ) {
         for item in items {
-            self.on_body(item, out);
+            match self.deferred.recalled.remove(&item.offset) {
+                true => self.take_in(now, item, true, out),
+                false => self.on_body(item, out),
+            }
         }
         let asked = self.bodies.reads.iter().position(|r| r.from == from && r.retry.is_none());
         let Some(place) = asked else { return };
@@ -160,7 +168,8 @@ impl Subscription {
         let Some(id) = id else { return self.refuse(item.offset, out) };
         let slot = self.slots.get_mut(id);
         self.bodies.wanted -= u32::from(slot.is_wanted);
-        (slot.has_body, slot.is_wanted) = (true, false);
+        // Of a lease that was restored the length was not known.
+        (slot.has_body, slot.is_wanted, slot.len) = (true, false, item.len);
         self.bodies.bytes += u64::from(slot.len);
         match slot.state() {
             State::DeadLettering { retry: None } => self.dead_letter(id, out),
@@ -173,6 +182,8 @@ impl Subscription {
         if let Some(id) = self.slots.find(offset) {
             out.push(Effect::Note(Note::Gap { first: offset, end: offset.next() }));
             self.finish(id, out);
+        } else if self.deferred.recalled.remove(&offset) {
+            self.skip(offset, offset.next(), out);
         }
     }
 
@@ -223,5 +234,6 @@ impl Subscription {
 
     fn is_wanted(&self, offset: Offset) -> bool {
         self.slots.find(offset).is_some_and(|id| self.slots.get(id).is_wanted)
+            || self.deferred.recalled.contains(&offset)
     }
 }

@@ -3,6 +3,7 @@
 //! The driver performs them in order. It keeps the body of every message that it fetched until
 //! the matching [`Effect::Release`] or [`Effect::Evict`].
 
+use super::event::AttemptId;
 use super::progress::Step;
 use crate::ids::{ConsumerId, Offset};
 
@@ -35,6 +36,13 @@ pub enum Effect {
         consumer: ConsumerId,
         /// Which entry.
         ticket: u64,
+    },
+    /// Tell a consumer that it holds a delivery no more, where its wire can.
+    Revoke {
+        /// Which message.
+        offset: Offset,
+        /// Which delivery of it, and to whom.
+        attempt: AttemptId,
     },
     /// The engine holds this message no more: the body may be dropped. A stream's queue may
     /// still have it (acked by somebody else, or a seek), so the queue keeps its own handle.

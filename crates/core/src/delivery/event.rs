@@ -7,6 +7,7 @@
 
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
+use crate::task::{QueuePolicy, Task};
 use std::sync::Arc;
 
 /// Something happened that may move the subscription.
@@ -73,6 +74,25 @@ pub enum Event {
         /// Whose.
         consumer: ConsumerId,
     },
+    /// The consumer is a worker: it is given no more than it runs, and each delivery is a lease that outlasts stream and
+    /// broker. To be told in one step with `Opened`.
+    Works {
+        /// Who.
+        consumer: ConsumerId,
+        /// Most messages that it holds.
+        concurrency: u32,
+    },
+    /// A worker does not take what is [stranded](super::Subscription::stranded) in its queue. The driver has made all entries of
+    /// that void; they are drained when the worker has room again, and until then it is given nothing.
+    Busy {
+        /// Who.
+        consumer: ConsumerId,
+    },
+    /// A worker that came back has spoken of all that it holds. What else was granted to it before never arrived.
+    Reclaimed {
+        /// Who.
+        consumer: ConsumerId,
+    },
     /// The connection took messages out of the stream's queue, in delivery order.
     Drained {
         /// Whose stream.
@@ -120,6 +140,42 @@ pub enum Event {
         /// [`Config`](super::Config). 0 gives it back at once, and the delivery does not count.
         by_ms: u64,
     },
+    /// As `Extended`, by a client that is to keep the message through a restart; it may say how far it has come.
+    Reported {
+        /// Which.
+        offset: Offset,
+        /// For which delivery, where the wire can say so.
+        attempt: Option<AttemptId>,
+        /// What it says.
+        report: Box<Report>,
+    },
+    /// A task is to wait until somebody resumes it. A delivery that is out ends, and does not count.
+    Parked {
+        /// Which.
+        offset: Offset,
+        /// For which delivery, where its worker says so.
+        attempt: Option<AttemptId>,
+        /// For what, and how long.
+        park: Box<Park>,
+    },
+    /// A parked task is to go on.
+    Resumed {
+        /// Which.
+        offset: Offset,
+        /// For its next deliveries.
+        answer: Arc<[u8]>,
+    },
+    /// A tree is cancelled. Of messages that are read from now on the driver says so itself.
+    Cancelled {
+        /// Its name.
+        root: Arc<str>,
+        /// The task that has this name, if it is one of this log.
+        offset: Option<Offset>,
+    },
+    /// The topic has messages with queue attributes, or a policy to the same effect. It stays so.
+    Reorders,
+    /// The topic's policy for its tasks is another one now.
+    QueueChanged(Arc<QueuePolicy>),
     /// The dead-letter copy is as durable as its topic promises.
     DeadLettered {
         /// Of which message.
@@ -158,10 +214,37 @@ pub enum Event {
 pub struct Item {
     /// Where it is in the log.
     pub offset: Offset,
-    /// Its routing key, else its producer's name.
+    /// Its routing key, else its producer's name; where the engine [is fair](super::Subscription::is_fair), its
+    /// fairness key.
     pub key: Arc<str>,
     /// Bytes of its body.
     pub len: u32,
+    /// What it asks of its queue, if anything.
+    pub task: Option<Box<Task>>,
+}
+
+/// What a client says of a task that it is still at.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Report {
+    /// How long from now on it may hold it, in milliseconds; 0 is as long as a new delivery, or as before if that is longer.
+    pub by_ms: u64,
+    /// Replaces the last one.
+    pub checkpoint: Option<Arc<[u8]>>,
+    /// The same.
+    pub status: Option<Arc<str>>,
+    /// Where the wire names no delivery: the consumers on the speaker's connection. None where that is not known.
+    pub speakers: Vec<ConsumerId>,
+}
+
+/// How a task is to wait.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Park {
+    /// What for, for people.
+    pub reason: Arc<str>,
+    /// How long at most, in milliseconds.
+    pub timeout_ms: Option<u64>,
+    /// What it is resumed with after that.
+    pub default: Arc<[u8]>,
 }
 
 /// Which delivery of a message somebody speaks of. Only the native wire can say.
@@ -174,11 +257,11 @@ pub struct AttemptId {
     pub number: u32,
     /// Who speaks.
     pub consumer: ConsumerId,
-    /// [`Subscription::epoch`](super::Subscription::epoch) at the time of the delivery.
+    /// [`Subscription::epoch`](super::Subscription::epoch) at the time of the delivery, or that of its lease.
     pub epoch: u32,
 }
 
-/// What became of an event. Only acks, nacks and extensions have more than one answer.
+/// What became of an event. Only what clients say has more than one answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
     /// It took effect.

@@ -3,9 +3,12 @@
 //! Nothing is read while nobody listens, so that an idle subscription holds nothing. Fetches are
 //! of some size, unless they reach the end of the log.
 //!
-//! Law: an offset that was read over is held, finished, or recorded as skipped.
+//! Law: an offset that was read over is held, deferred, finished, or recorded as skipped.
 
+use super::deferred::DEFERRED_MAX;
 use super::gate::{Appetite, Gate};
+use super::records::Ending;
+use super::slot::SlotId;
 use super::{Effect, Item, Note, Step, Subscription};
 use crate::ids::{Offset, Tick};
 
@@ -63,6 +66,11 @@ impl Reader {
         }
     }
 
+    /// The first offset that was not read.
+    pub fn next(&self) -> Offset {
+        self.next
+    }
+
     pub fn retry(&self) -> Option<Tick> {
         self.retry
     }
@@ -81,9 +89,7 @@ impl Subscription {
     /// Asks for more if there is more and it may be held.
     pub(super) fn fetch(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let lookahead_max = self.config.lookahead_max.max(1);
-        let held = self.slots.len() - self.delayed_outside() as usize;
-        let held = u32::try_from(held).unwrap_or(u32::MAX);
-        let room = lookahead_max.saturating_sub(held).min(FETCH_LEN_MAX);
+        let room = self.room_to_fetch();
         let is_waiting = self.reader.pending.is_some() || self.reader.retry.is_some();
         if room == 0 || is_waiting || self.tail <= self.reader.next || !self.members.any_open() {
             return;
@@ -99,6 +105,24 @@ impl Subscription {
         out.push(Effect::Fetch { from, max });
     }
 
+    /// How many more messages may be held.
+    pub(super) fn room(&self) -> u32 {
+        let held =
+            self.slots.len() + self.deferred.recalled.len() - self.delayed_outside() as usize;
+        self.config.lookahead_max.max(1).saturating_sub(u32::try_from(held).unwrap_or(u32::MAX))
+    }
+
+    fn room_to_fetch(&self) -> u32 {
+        if self.deferred.len() < DEFERRED_MAX { self.room().min(FETCH_LEN_MAX) } else { 0 }
+    }
+
+    /// Whether it has yet to read what gathered while nobody listened, before it can know what goes first.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.is_fair()
+            && self.progress.first_unfinished(self.reader.next) < self.horizon
+            && self.room_to_fetch() >= FETCH_LEN_MIN
+    }
+
     /// Whether more is wanted, and the bodies that are held leave room for it. A consumer that has
     /// nothing to do is reason enough: bodies that cannot go are evicted.
     fn is_hungry(&self) -> bool {
@@ -106,6 +130,7 @@ impl Subscription {
         let appetite = self.gate.appetite(window_max.max(FETCH_LEN_MIN));
         match appetite {
             Appetite::None => false,
+            Appetite::All => true,
             Appetite::Starving if self.has_window() => true,
             Appetite::Some | Appetite::Starving => !self.bodies.are_full(&self.config),
         }
@@ -137,27 +162,32 @@ impl Subscription {
             }
             self.skip(expected, item.offset, out);
             expected = item.offset.next();
-            self.take_in(now, item, out);
+            self.take_in(now, item, false, out);
         }
         self.skip(expected, next, out);
     }
 
     /// Takes in a message of the log, with the failures that a restart remembers.
-    fn take_in(&mut self, now: Tick, item: Item, out: &mut Vec<Effect>) {
-        let Item { offset, key, len } = item;
-        if self.progress.is_finished(offset) || self.slots.find(offset).is_some() {
-            self.refuse(offset, out);
-            return;
+    pub(super) fn take_in(
+        &mut self,
+        now: Tick,
+        item: Item,
+        is_recalled: bool,
+        out: &mut Vec<Effect>,
+    ) {
+        if !self.needs_slot(&item, is_recalled, out) {
+            return self.refuse(item.offset, out);
         }
+        let Item { offset, key, len, task } = item;
         let (attempts, delay_ms) =
             self.progress.attempts(offset).map_or((0, 0), |a| (a.count, a.delay_ms));
         let key = self.gate.key_id(&key);
         let id = self.slots.insert(offset, key, attempts, len);
         self.bodies.bytes += u64::from(len);
-        if let Gate::PerKey(_) = self.gate {
+        if !matches!(self.gate, Gate::InOrder(_)) {
             self.bodies.newest.push(offset);
         }
-        self.gate.enter(&mut self.slots, id);
+        self.gate.enter(&mut self.slots, id, task.as_deref());
         if attempts == 0 {
             return;
         }
@@ -169,6 +199,40 @@ impl Subscription {
         let until = self.loaded.unwrap_or(now).after_ms(delay_ms);
         if now < until {
             self.delay(id, until, out);
+        }
+    }
+
+    /// Whether a message that was read is to have a slot. If not, it has one already, or is finished or deferred.
+    fn needs_slot(&mut self, item: &Item, is_recalled: bool, out: &mut Vec<Effect>) -> bool {
+        let (offset, task) = (item.offset, item.task.as_deref());
+        if task.is_some_and(|task| task.is_cancelled) {
+            self.end(offset, Ending::Cancelled, out);
+        }
+        if self.progress.is_finished(offset) {
+            return false;
+        }
+        if let Some(root) = task.and_then(|task| task.root.clone()) {
+            self.roots.insert(offset, root);
+        }
+        if let Some(id) = self.slots.find(offset) {
+            self.rank(id, item);
+            return false;
+        }
+        if let Some(task) = task
+            && (self.gives_way(offset, task, out)
+                || task.deliver_at.is_some_and(|at| self.waits_for(at, offset, is_recalled)))
+        {
+            return false;
+        }
+        !self.stays_parked(offset, out)
+    }
+
+    /// Tells a fair gate what a message is that it has taken in unread.
+    fn rank(&mut self, id: SlotId, item: &Item) {
+        if let Gate::Fair(gate) = &mut self.gate {
+            gate.leave(&mut self.slots, id);
+            self.slots.get_mut(id).key = gate.key_id(&item.key);
+            gate.enter(&mut self.slots, id, item.task.as_deref());
         }
     }
 
@@ -196,7 +260,7 @@ impl Subscription {
     }
 
     /// Passes over offsets that the log does not have: the cursor must not wait for them.
-    fn skip(&mut self, first: Offset, end: Offset, out: &mut Vec<Effect>) {
+    pub(super) fn skip(&mut self, first: Offset, end: Offset, out: &mut Vec<Effect>) {
         let mut first = self.progress.first_unfinished(first);
         while first < end {
             let gap_end = self.progress.unfinished_end(first, end);

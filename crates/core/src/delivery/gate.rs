@@ -1,13 +1,15 @@
-//! May this message go now, and which is next: the part in which KeyShared differs.
+//! May this message go now, and which is next: the part in which subscriptions differ.
 //!
 //! [`InOrder`] (Exclusive, Failover, Shared) lets ready messages go in offset order up to the
 //! first blocked one. [`PerKey`](super::lanes::PerKey) (KeyShared) lets one message of each key go
-//! at a time, so that whatever holds a message holds its key and nothing else.
+//! at a time, so that whatever holds a message holds its key and nothing else. [`Fair`] takes over from
+//! [`InOrder`] in a Shared subscription once its topic has tasks that ask for another order.
 //!
 //! Law: no message is looked at twice without a reason, and none goes whose body the driver does
 //! not have.
 
 use super::bodies::READ_LEN_MAX;
+use super::fair::Fair;
 use super::lanes::PerKey;
 use super::list::List;
 use super::members::{Members, Pick};
@@ -15,6 +17,7 @@ use super::slot::{KeyId, SlotId, Slots, StreamNo};
 use super::stream::{Stream, Streams};
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::SubscriptionType;
+use crate::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -36,6 +39,7 @@ pub(super) enum Next {
 pub(super) enum Gate {
     InOrder(InOrder),
     PerKey(PerKey),
+    Fair(Box<Fair>),
 }
 
 impl Gate {
@@ -52,27 +56,30 @@ impl Gate {
         }
     }
 
-    /// The number of a key; only KeyShared keeps keys. A message of it must enter next.
+    /// The number of a key; 0 where all go in order. A message of it must enter next.
     pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
         match self {
             Gate::InOrder(_) => 0,
             Gate::PerKey(gate) => gate.key_id(key),
+            Gate::Fair(gate) => gate.key_id(key),
         }
     }
 
-    /// The key of a held message; empty unless KeyShared.
+    /// The key of a held message; empty where all go in order.
     pub fn key(&self, id: KeyId) -> Arc<str> {
         match self {
             Gate::InOrder(_) => Arc::from(""),
             Gate::PerKey(gate) => gate.key(id),
+            Gate::Fair(gate) => gate.key(id),
         }
     }
 
     /// A message was fetched. It is ready.
-    pub fn enter(&mut self, slots: &mut Slots, id: SlotId) {
+    pub fn enter(&mut self, slots: &mut Slots, id: SlotId, task: Option<&Task>) {
         match self {
             Gate::InOrder(gate) => gate.fresh.insert(slots, id),
             Gate::PerKey(gate) => gate.enter(slots, id),
+            Gate::Fair(gate) => gate.enter(slots, id, task),
         }
     }
 
@@ -86,6 +93,7 @@ impl Gate {
                 line.insert(slot.offset, id);
             }
             Gate::PerKey(gate) => gate.come_back(slots, id),
+            Gate::Fair(gate) => gate.come_back(slots, id),
         }
     }
 
@@ -94,6 +102,7 @@ impl Gate {
         match self {
             Gate::InOrder(gate) => gate.remove_ready(slots, id),
             Gate::PerKey(gate) => gate.take(slots, id),
+            Gate::Fair(gate) => gate.take(slots, id),
         }
     }
 
@@ -105,6 +114,7 @@ impl Gate {
                 gate.blocked.remove(&slots.get(id).offset);
             }
             Gate::PerKey(gate) => gate.leave(slots, id),
+            Gate::Fair(gate) => gate.leave(slots, id),
         }
     }
 
@@ -128,13 +138,18 @@ impl Gate {
                 gate.returned.extend(due);
             }
             Gate::PerKey(gate) => gate.body_came(slots, id),
+            Gate::Fair(_) => {}
         }
     }
 
-    /// What to read when the body of `id` is needed: that one, and where all go in order those that
-    /// follow it.
-    pub fn to_read(&self, slots: &Slots, id: SlotId) -> Vec<SlotId> {
-        let Gate::InOrder(gate) = self else { return vec![id] };
+    /// What to read when the body of `id` is needed: that one, and those that follow it, where that is known and they
+    /// do not gather beyond what there is room for.
+    pub fn to_read(&self, slots: &Slots, id: SlotId, is_full: bool) -> Vec<SlotId> {
+        let gate = match self {
+            Gate::InOrder(gate) => gate,
+            Gate::Fair(gate) if !is_full => return gate.upcoming(slots, id),
+            Gate::Fair(_) | Gate::PerKey(_) => return vec![id],
+        };
         let offset = slots.get(id).offset;
         let line = if gate.due.contains_key(&offset) { &gate.due } else { &gate.returned };
         line.range(offset..).take(READ_LEN_MAX as usize).map(|(_, id)| *id).collect()
@@ -160,6 +175,13 @@ impl Gate {
         match self {
             Gate::InOrder(gate) => gate.next(slots, members, streams),
             Gate::PerKey(gate) => gate.next(slots, members, streams),
+            Gate::Fair(gate) => {
+                let next = offer(gate.first(), SubscriptionType::Shared, slots, members, streams);
+                if let Next::Send(id, _) = next {
+                    gate.charge(slots, id);
+                }
+                next
+            }
         }
     }
 
@@ -168,20 +190,25 @@ impl Gate {
         match self {
             Gate::InOrder(gate) => gate.first(slots).or(gate.first_due(slots)).is_some(),
             Gate::PerKey(gate) => gate.sendable() > 0,
+            Gate::Fair(gate) => gate.first().is_some(),
         }
     }
 
     /// Whether a message goes now if the window has room: only a defect keeps this up.
     pub fn has_taker(&self, slots: &Slots, members: &Members, streams: &Streams) -> bool {
+        let has_room = |c: ConsumerId| streams.of(c).is_some_and(Stream::has_room);
         match self {
             Gate::InOrder(gate) => {
                 let can_go = gate.first(slots).is_some_and(|id| slots.get(id).has_body);
                 let can_be_read =
                     || gate.first_due(slots).is_some_and(|id| !slots.get(id).is_wanted);
-                let has_room = |c: ConsumerId| streams.of(c).is_some_and(Stream::has_room);
                 (can_go || can_be_read()) && members.has_taker(gate.kind, has_room)
             }
             Gate::PerKey(gate) => gate.has_taker(slots),
+            Gate::Fair(gate) => {
+                gate.first().is_some_and(|id| !slots.get(id).is_wanted)
+                    && members.has_taker(SubscriptionType::Shared, has_room)
+            }
         }
     }
 
@@ -191,22 +218,24 @@ impl Gate {
         match self {
             Gate::InOrder(_) => Appetite::Some,
             Gate::PerKey(gate) => gate.appetite(enough),
+            Gate::Fair(_) => Appetite::All,
         }
     }
 
     /// The message behind one that goes out, if that one keeps it from going.
     pub fn follower(&self, slots: &Slots, id: SlotId) -> Option<SlotId> {
         match self {
-            Gate::InOrder(_) => None,
+            Gate::InOrder(_) | Gate::Fair(_) => None,
             Gate::PerKey(gate) => gate.follower(slots, id),
         }
     }
 
-    /// Whether a ready message has to wait for others of its key.
+    /// Whether a ready message has to wait for others: of its key, or whose turn it is.
     pub fn is_behind(&self, slots: &Slots, id: SlotId) -> bool {
         match self {
             Gate::InOrder(_) => false,
             Gate::PerKey(gate) => gate.is_behind(slots, id),
+            Gate::Fair(gate) => gate.first() != Some(id),
         }
     }
 }
@@ -220,6 +249,8 @@ pub(super) enum Appetite {
     Some,
     /// A consumer has nothing to do.
     Starving,
+    /// The last message of the log may be the first to go.
+    All,
 }
 
 /// Ready messages in offset order, up to the first blocked one.
@@ -267,16 +298,7 @@ impl InOrder {
         {
             return Next::Read(due);
         }
-        let Some(id) = self.first(slots) else { return Next::Wait };
-        let slot = slots.get(id);
-        if !slot.has_body {
-            let is_due = !slot.is_wanted && members.has_taker(self.kind, has_room);
-            return if is_due { Next::Read(id) } else { Next::Wait };
-        }
-        match members.pick(self.kind, "", has_room) {
-            Pick::To(consumer) => Next::Send(id, consumer),
-            Pick::Full(_) | Pick::NoMatch | Pick::NoConsumer => Next::Wait,
-        }
+        offer(self.first(slots), self.kind, slots, members, streams)
     }
 
     fn remove_ready(&mut self, slots: &mut Slots, id: SlotId) {
@@ -284,5 +306,27 @@ impl InOrder {
         if self.returned.remove(offset).or_else(|| self.due.remove(offset)).is_none() {
             self.fresh.remove(slots, id);
         }
+    }
+}
+
+/// Finds a consumer for the message whose turn it is, whatever its key.
+#[inline]
+fn offer(
+    first: Option<SlotId>,
+    kind: SubscriptionType,
+    slots: &Slots,
+    members: &mut Members,
+    streams: &Streams,
+) -> Next {
+    let Some(id) = first else { return Next::Wait };
+    let has_room = |c: ConsumerId| streams.of(c).is_some_and(Stream::has_room);
+    let slot = slots.get(id);
+    if !slot.has_body {
+        let is_due = !slot.is_wanted && members.has_taker(kind, has_room);
+        return if is_due { Next::Read(id) } else { Next::Wait };
+    }
+    match members.pick(kind, "", has_room) {
+        Pick::To(consumer) => Next::Send(id, consumer),
+        Pick::Full(_) | Pick::NoMatch | Pick::NoConsumer => Next::Wait,
     }
 }

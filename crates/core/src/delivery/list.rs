@@ -1,11 +1,11 @@
-//! Ready slots in offset order, linked through the slots themselves, so that a list costs no memory
+//! Ready slots in a row, linked through the slots themselves, so that a list costs no memory
 //! of its own however long it gets.
 //!
 //! Law: a slot is in one list at most, and in none while it has a timer.
 
 use super::slot::{NIL, SlotId, Slots};
 
-/// A list of ready slots in offset order, linked through the slots.
+/// A list of ready slots, linked through the slots.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct List {
     pub first: SlotId,
@@ -19,7 +19,7 @@ impl List {
         self.first == NIL
     }
 
-    /// Puts a slot at its place. At the end, and before the first, that takes no search.
+    /// Puts a slot at its place by offset. At the end, and before the first, that takes no search.
     pub fn insert(&mut self, slots: &mut Slots, id: SlotId) {
         let offset = slots.get(id).offset;
         let mut next =
@@ -27,6 +27,11 @@ impl List {
         while next != NIL && slots.get(next).offset < offset {
             next = slots.get(next).next;
         }
+        self.insert_before(slots, id, next);
+    }
+
+    /// Puts a slot before `next`; at the end if that is [`NIL`].
+    pub fn insert_before(&mut self, slots: &mut Slots, id: SlotId, next: SlotId) {
         let prev = if next == NIL { self.last } else { slots.get(next).prev };
         let slot = slots.get_mut(id);
         (slot.prev, slot.next) = (prev, next);

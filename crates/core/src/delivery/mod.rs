@@ -9,22 +9,27 @@
 //! reading ahead in [`fetch`], reading again in [`bodies`]; what each event means in `on_ack`, `on_nack`, `on_extend`, `on_deadline`,
 //! `on_stream`, `on_change`; failures that are final in [`poison`]; the reason why nothing moves
 //! in [`why`], and whether that is a defect in [`stall`]; which messages fail in [`failing`]; what a
-//! restart knows in [`progress`].
+//! restart knows in [`progress`]. Of tasks: [`lease`], [`deferred`], [`dedup`], the [`fair`] gate, `on_task`, what a
+//! restart knows of them in [`records`], and how one stands in [`standing`].
 //!
 //! Laws: a message is finished only by an ack, a durable dead-letter copy, a policy that says so,
-//! because nobody wants it, or because somebody has purged it. Every finish and every counted failure is
+//! because nobody wants it, or because somebody has purged or cancelled it. Every finish and every counted failure is
 //! recorded. A step costs the logarithm of what is held, never its length, apart from changes of consumers
-//! and policy.
+//! and policy, and from cancelling.
 
 mod bodies;
+mod dedup;
+mod deferred;
 mod effect;
 mod event;
 mod failing;
+mod fair;
 mod fetch;
 mod gate;
 pub mod glob;
 mod index;
 mod lanes;
+mod lease;
 mod list;
 pub mod members;
 mod on_ack;
@@ -33,44 +38,51 @@ mod on_deadline;
 mod on_extend;
 mod on_nack;
 mod on_stream;
+mod on_task;
 mod poison;
 pub mod progress;
+pub mod records;
 pub mod ring;
 mod slot;
 mod stall;
+mod standing;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod why;
 
+pub use dedup::DEDUP_KEYS_MAX;
 pub use effect::{Effect, Note};
-pub use event::{Answer, AttemptId, Event, Item};
+pub use event::{Answer, AttemptId, Event, Item, Park, Report};
 pub use failing::Failing;
+pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
+pub use lease::AWAY_MS_MAX;
 pub use members::{Members, Pick, Refusal};
 pub use on_nack::REASON_LEN_MAX;
 pub use progress::{Attempts, Progress, ProgressRecord, Step};
 pub use stall::LATE_MS;
+pub use standing::{Phase, Standing};
 pub use timers::DELAYED_MAX;
 pub use why::{Owed, Stats, Why};
 
-use crate::ids::{ConsumerId, Offset, Tick};
+use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::{FailurePolicy, SubscriptionType};
 use crate::rate::RateLimit;
+use crate::task::{KeyHash, QueuePolicy};
 use bodies::Bodies;
+use deferred::Deferred;
 use fetch::Reader;
 use gate::{Gate, Next};
 use poison::FailedCopy;
+use records::take_range;
 use slot::{SlotId, Slots, State, StreamNo};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use stream::Streams;
 use timers::Timers;
 
-/// Longest extension of one call, in milliseconds, unless configured otherwise.
-pub const LEASE_MS_MAX: u64 = 600_000;
-/// Longest time that one delivery may be held, in milliseconds, unless configured otherwise.
-pub const LEASE_TOTAL_MS_MAX: u64 = 43_200_000;
 /// Bytes of bodies held for one subscription, unless configured otherwise.
 pub const BODY_BYTES_MAX: u64 = 16 << 20;
 
@@ -92,11 +104,10 @@ pub struct Config {
     pub delayed_max: u32,
     /// Bytes of bodies beyond which those not needed soon are evicted.
     pub body_bytes_max: u64,
-    /// Longest extension of one call, in milliseconds.
-    pub lease_ms_max: u64,
-    /// Longest time that one delivery may be held with extensions, in milliseconds; the policy's
-    /// `ack_timeout_ms` if that is longer.
-    pub lease_total_ms_max: u64,
+    /// What its topic has decided for tasks.
+    pub queue: Arc<QueuePolicy>,
+    /// Whether it records how a message has ended that nobody acknowledged.
+    pub records_endings: bool,
 }
 
 impl Config {
@@ -109,8 +120,8 @@ impl Config {
             lookahead_max: 0,
             delayed_max: DELAYED_MAX,
             body_bytes_max: BODY_BYTES_MAX,
-            lease_ms_max: LEASE_MS_MAX,
-            lease_total_ms_max: LEASE_TOTAL_MS_MAX,
+            queue: Arc::default(),
+            records_endings: false,
         };
         config.set_window(window_max);
         config
@@ -169,6 +180,19 @@ pub struct Subscription {
     rate: RateLimit,
     /// When the rate lets the next message go, while it holds one up.
     paused_until: Option<Tick>,
+    /// The last reading of the time of day, and when it was taken.
+    clock: (Tick, WallMs),
+    /// Where the log ended when the engine was started; 0 after a seek.
+    first_tail: Offset,
+    /// A fair gate is shut until the log is read up to here.
+    horizon: Offset,
+    /// That of the next lease.
+    lease_epoch: u32,
+    deferred: Deferred,
+    /// The trees of messages that were read and are not finished.
+    roots: BTreeMap<Offset, Arc<str>>,
+    /// De-duplication keys, by when they may be needless.
+    key_ends: BTreeSet<(WallMs, KeyHash)>,
 }
 
 impl Subscription {
@@ -179,6 +203,12 @@ impl Subscription {
             gate: Gate::new(config.kind),
             reader: Reader::at(progress.cursor()),
             suspect_end: suspect_end(&progress, config.lookahead_max).min(tail),
+            key_ends: progress
+                .tasks()
+                .keys
+                .iter()
+                .map(|(key, keyed)| (keyed.until, *key))
+                .collect(),
             config,
             progress,
             tail,
@@ -196,7 +226,24 @@ impl Subscription {
             idle: Vec::new(),
             rate: RateLimit::new(0),
             paused_until: None,
+            clock: Default::default(),
+            first_tail: tail,
+            horizon: Offset(0),
+            lease_epoch: 0,
+            deferred: Deferred::default(),
+            roots: BTreeMap::new(),
         }
+    }
+
+    /// Tells the time of day. To be done before the first step, and before each [`Event::Deadline`].
+    pub fn set_clock(&mut self, now: Tick, wall: WallMs) {
+        self.clock = (now, wall);
+    }
+
+    /// The time of day at a moment, if nobody sets the clock.
+    fn wall(&self, at: Tick) -> WallMs {
+        let (read_at, wall) = self.clock;
+        WallMs(wall.0.saturating_add(at.0).saturating_sub(read_at.0))
     }
 
     /// Takes in one event and appends what is to be done. `now` must not run backwards.
@@ -215,7 +262,10 @@ impl Subscription {
         mut tell: impl FnMut(Answer),
         out: &mut Vec<Effect>,
     ) {
-        self.loaded.get_or_insert(now);
+        if self.loaded.is_none() {
+            self.loaded = Some(now);
+            self.restore_leases(now);
+        }
         for event in events {
             tell(self.take(now, event, out));
         }
@@ -227,6 +277,7 @@ impl Subscription {
         self.dispatch(now, out);
         self.record_run(out);
         self.evict_newest(out);
+        self.recall(now);
         self.read_bodies(now, out);
         self.fetch(now, out);
     }
@@ -247,6 +298,9 @@ impl Subscription {
             }
             Event::Opened { consumer, room } => self.on_opened(now, consumer, room, out),
             Event::ReadsAhead { consumer } => self.on_reads_ahead(consumer),
+            Event::Works { consumer, concurrency } => self.on_works(consumer, concurrency),
+            Event::Busy { consumer } => self.on_busy(consumer, out),
+            Event::Reclaimed { consumer } => self.on_reclaimed(consumer, out),
             Event::Drained { consumer, count } => self.on_drained(now, consumer, count, out),
             Event::Closed { consumer, clean } => self.on_closed(now, consumer, clean, out),
             Event::Detached { consumer } => self.on_detached(now, consumer, out),
@@ -257,6 +311,16 @@ impl Subscription {
             Event::Extended { offset, attempt, by_ms } => {
                 return self.on_extended(now, offset, attempt, by_ms, out);
             }
+            Event::Reported { offset, attempt, report } => {
+                return self.on_reported(now, offset, attempt, *report, out);
+            }
+            Event::Parked { offset, attempt, park } => {
+                return self.on_parked(now, offset, attempt, *park, out);
+            }
+            Event::Resumed { offset, answer } => return self.on_resumed(offset, answer, out),
+            Event::Cancelled { root, offset } => self.on_cancelled(&root, offset, out),
+            Event::Reorders => self.on_reorders(out),
+            Event::QueueChanged(policy) => self.on_queue_changed(policy),
             Event::DeadLettered { offset } => self.on_dead_lettered(offset, out),
             Event::DeadLetterFailed { offset, reason } => {
                 self.on_dead_letter_failed(now, offset, reason, out);
@@ -273,7 +337,8 @@ impl Subscription {
 
     /// When the driver must send [`Event::Deadline`], unless another step moves it.
     pub fn next_deadline(&self) -> Option<Tick> {
-        let retries = [self.reader.retry(), self.bodies.retry()];
+        let bucket = if let Gate::Fair(gate) = &self.gate { gate.next_timer() } else { None };
+        let retries = [self.reader.retry(), self.bodies.retry(), self.deferred.timer, bucket];
         let waits = retries.into_iter().flatten().chain(self.paused_until);
         self.timers.next().into_iter().chain(waits).min()
     }
@@ -315,6 +380,10 @@ impl Subscription {
     /// Sends what may go: as long as the window, the rate, the gate and the consumers allow it.
     fn dispatch(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.paused_until = None;
+        let is_catching_up = self.is_catching_up();
+        if let Gate::Fair(gate) = &mut self.gate {
+            gate.wake(now, is_catching_up || self.slots.counts().blocked > 0);
+        }
         while self.has_window() {
             let wait_ms = self.rate.wait_ms(now);
             if wait_ms > 0 {
@@ -324,13 +393,14 @@ impl Subscription {
                 return;
             }
             match self.gate.next(&self.slots, &mut self.members, &self.streams) {
-                Next::Send(id, consumer) => self.deliver(id, consumer, out),
+                Next::Send(id, consumer) => self.deliver(now, id, consumer, out),
                 Next::Unmatched(id) => {
                     out.push(Effect::Note(Note::Unmatched(self.slots.get(id).offset)));
                     self.finish(id, out);
                 }
                 Next::Read(id) => {
-                    for id in self.gate.to_read(&self.slots, id) {
+                    for id in self.gate.to_read(&self.slots, id, self.bodies.are_full(&self.config))
+                    {
                         self.want_body(id);
                     }
                 }
@@ -339,7 +409,7 @@ impl Subscription {
         }
     }
 
-    fn deliver(&mut self, id: SlotId, consumer: ConsumerId, out: &mut Vec<Effect>) {
+    fn deliver(&mut self, now: Tick, id: SlotId, consumer: ConsumerId, out: &mut Vec<Effect>) {
         let number = self.streams.number(consumer).expect("the gate sends to open streams");
         self.tickets += 1;
         self.rate.take(1);
@@ -349,6 +419,10 @@ impl Subscription {
             stream.push(id, ticket);
             if !stream.has_room() {
                 self.gate.room_changed(number, false);
+            }
+            if stream.concurrency.is_some() {
+                stream.inherited.remove(&self.slots.get(id).offset);
+                self.grant(now, id, consumer, out);
             }
         }
         let slot = self.slots.get(id);
@@ -367,10 +441,18 @@ impl Subscription {
         self.timers.stop(&mut self.slots, id);
         self.slots.set(id, next);
         self.timers.start(&mut self.slots, id);
-        if let State::InFlight { stream, .. } = next
-            && let Some(stream) = self.streams.get_mut(stream)
+        if let State::InFlight { stream: number, .. } = next
+            && let Some(stream) = self.streams.get_mut(number)
         {
             stream.in_flight += 1;
+            if stream.concurrency.is_some() {
+                self.gate.room_changed(number, stream.has_room());
+            }
+        }
+        if let Gate::Fair(gate) = &mut self.gate
+            && before.is_out() != next.is_out()
+        {
+            gate.set_out(self.slots.get(id).key, next.is_out());
         }
         if before != State::Ready && next == State::Ready {
             let was_delayed = matches!(before, State::Delayed { .. });
@@ -387,6 +469,9 @@ impl Subscription {
             && let Some(stream) = self.streams.get_mut(number)
         {
             stream.in_flight -= 1;
+            if stream.concurrency.is_some() {
+                self.gate.room_changed(number, stream.has_room());
+            }
             if stream.in_flight == 0 && stream.ahead.is_some() {
                 self.idle.push(number);
             }
@@ -429,6 +514,8 @@ impl Subscription {
     /// Marks a range as finished. A contiguous run of one step becomes one record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<Effect>) {
         self.progress.apply(&Step::Finished { first, end });
+        take_range(&mut self.roots, first, end, drop);
+        self.deferred.finish(first, end);
         // A gap is recorded with the message behind it.
         let first = self.gaps.get(&first).copied().unwrap_or(first);
         match &mut self.run {
@@ -454,9 +541,10 @@ impl Subscription {
 }
 
 /// One past the last offset that may have been out at the end of the life that `progress` tells
-/// of: as many unfinished ones as are held at a time, besides those that were delayed.
+/// of: as many unfinished ones as are held at a time, besides those that were delayed or parked.
 fn suspect_end(progress: &Progress, lookahead_max: u32) -> Offset {
     let delayed = progress.failures().filter(|(_, attempts)| attempts.delay_ms > 0).count();
+    let delayed = delayed + progress.tasks().saved.len();
     let mut end = progress.cursor().plus(u64::from(lookahead_max) + delayed as u64);
     for (first, finished_end) in progress.finished_above_cursor() {
         if end <= first {

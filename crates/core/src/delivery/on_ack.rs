@@ -33,6 +33,8 @@ impl Subscription {
             }
             (None, Some(_)) => Answer::Stale,
             (None, None) if self.progress.is_finished(offset) => Answer::Unchanged,
+            // Whoever had it before it was parked does not have the last word.
+            (None, None) if self.parked(offset).is_some() => Answer::Unchanged,
             // Not read again since a restart, but somebody had it before.
             (None, None) if survived || self.progress.attempts(offset).is_some() => {
                 self.finish_range(offset, offset.next(), out);
@@ -44,15 +46,25 @@ impl Subscription {
 
     /// Whether `attempt` is the delivery that is out.
     pub(super) fn is_current(&self, id: SlotId, attempt: AttemptId) -> bool {
+        self.holder(id) == Some(attempt)
+    }
+
+    /// The delivery that is out.
+    pub(super) fn holder(&self, id: SlotId) -> Option<AttemptId> {
         let slot = self.slots.get(id);
         let (stream, number) = match slot.state() {
             State::InFlight { stream, .. } => (stream, slot.attempts),
-            // The client was faster than the news that the connection took it.
+            // The client may be faster than the news that the connection took it.
             State::Queued { stream, .. } => (stream, slot.attempts.saturating_add(1)),
-            _ => return false,
+            _ => return None,
         };
-        let holder = self.streams.get(stream).map(|stream| stream.consumer);
-        attempt == AttemptId { number, consumer: attempt.consumer, epoch: self.epoch }
-            && holder == Some(attempt.consumer)
+        Some(match self.lease(slot.offset) {
+            Some(lease) => AttemptId { number, consumer: lease.consumer, epoch: lease.epoch },
+            None => AttemptId {
+                number,
+                consumer: self.streams.get(stream)?.consumer,
+                epoch: self.epoch,
+            },
+        })
     }
 }

@@ -16,7 +16,9 @@ impl Subscription {
             self.forget(id, out);
         }
         self.epoch = self.epoch.wrapping_add(1);
-        self.suspect_end = Offset(0);
+        self.lease_epoch = self.lease_epoch.wrapping_add(1);
+        (self.suspect_end, self.horizon) = (Offset(0), self.tail);
+        (self.deferred, self.roots, self.key_ends, self.first_tail) = Default::default();
         self.bodies = Bodies::default();
         self.reader.seek(to);
         self.record(Step::Moved { cursor: to }, out);

@@ -3,7 +3,7 @@
 //! Law: timers are ticks of the monotonic clock; late deadlines do more at once, never something
 //! else.
 
-use super::slot::State;
+use super::slot::{AWAY, State};
 use super::{Effect, Note, Subscription};
 use crate::ids::{Offset, Tick};
 
@@ -22,7 +22,10 @@ impl Subscription {
     fn on_due(&mut self, now: Tick, offset: Offset, out: &mut Vec<Effect>) {
         let Some(id) = self.slots.find(offset) else { return };
         match self.slots.get(id).state() {
+            State::InFlight { stream: AWAY, .. } => self.consumer_gone(now, id, out),
             State::InFlight { stream, .. } => {
+                let holder = self.lease(offset).and_then(|_| self.holder(id));
+                out.extend(holder.map(|attempt| Effect::Revoke { offset, attempt }));
                 out.push(Effect::Note(Note::AckTimeout(offset)));
                 let delay_ms = self.redelivery_delay_ms(id, None);
                 self.fail(now, id, ACK_TIMEOUT.to_owned(), delay_ms, out);

@@ -4,7 +4,7 @@
 //! what was lost is not given back by asking.
 
 use super::event::{Answer, AttemptId};
-use super::slot::State;
+use super::slot::{SlotId, State, StreamNo};
 use super::{Effect, Subscription};
 use crate::ids::{Offset, Tick};
 
@@ -41,14 +41,25 @@ impl Subscription {
             self.give_back(id, out);
             return Answer::Taken;
         }
-        let held_ms = self.slots.get(id).held_ms;
-        let delivered = until.0.saturating_sub(u64::from(held_ms));
-        let total_ms = self.config.lease_total_ms_max.max(self.config.policy.ack_timeout_ms);
-        let last = delivered.saturating_add(total_ms).max(now.0);
-        let until = now.after_ms(by_ms.min(self.config.lease_ms_max)).0.min(last);
-        self.slots.get_mut(id).held_ms = saturated(until - delivered);
-        self.put(id, State::InFlight { stream, until: Tick(until) });
-        Answer::Extended { for_ms: until - now.0 }
+        if let Some(stream) = self.streams.get_mut(stream) {
+            stream.inherited.remove(&offset);
+        }
+        let (queue, policy) = (&self.config.queue, &self.config.policy);
+        let so_far_ms = u64::from(self.slots.get(id).held_ms).saturating_sub(until.0 - now.0);
+        let left_ms = queue.lease_total_ms_max.max(policy.ack_timeout_ms).saturating_sub(so_far_ms);
+        let for_ms = by_ms.min(queue.lease_ms_max).min(left_ms);
+        self.hold(id, stream, |_| now.after_ms(for_ms));
+        Answer::Extended { for_ms }
+    }
+
+    /// Gives a message that is in flight another stream or another end; when it was delivered stays.
+    pub(super) fn hold(&mut self, id: SlotId, stream: StreamNo, end: impl FnOnce(Tick) -> Tick) {
+        let slot = self.slots.get_mut(id);
+        let State::InFlight { until: before, .. } = slot.state() else { return };
+        let until = end(before);
+        slot.held_ms =
+            saturated(until.0.saturating_add(slot.held_ms.into()).saturating_sub(before.0));
+        self.put(id, State::InFlight { stream, until });
     }
 }
 

@@ -3,7 +3,7 @@
 //! Law: an attempt begins when the connection takes a message, not before; a message in a queue
 //! that nobody drains burns nothing. Where the client reads ahead of its application, it begins
 //! when the application can have the message: it has nothing else in its hands, or has spoken of a
-//! later one. What a lost consumer held is ready again at once.
+//! later one. What a lost consumer held is ready again at once, but for its recorded leases.
 
 use super::on_extend::saturated;
 use super::slot::{SlotId, State, StreamNo};
@@ -26,6 +26,10 @@ impl Subscription {
         self.end_stream(now, consumer, false, out);
         let number = self.streams.open(consumer, room);
         self.gate.room_changed(number, room > 0);
+        self.inherit(now, consumer, number);
+        if !self.members.any_open() {
+            self.horizon = self.tail;
+        }
         self.members.open(consumer);
         self.gate.members_changed(&self.slots);
     }
@@ -131,7 +135,7 @@ impl Subscription {
         }
         // A delivery that kills consumer and broker together has to count: what failed before,
         // and what may have been out when the broker last died, is recorded when it goes out.
-        if attempt > 1 || offset < self.suspect_end {
+        if (attempt > 1 || offset < self.suspect_end) && self.lease(offset).is_none() {
             self.record(Step::Delivered { offset, attempt }, out);
         }
     }
@@ -149,7 +153,7 @@ impl Subscription {
         self.gate.room_changed(number, false);
         for (id, ticket) in stream.queued() {
             if self.is_queued(id, number, ticket) {
-                self.put(id, State::Ready);
+                self.give_back(id, out);
             }
         }
         let is_held = |state| matches!(state, State::InFlight { stream, .. } if stream == number);
@@ -160,26 +164,38 @@ impl Subscription {
         for id in held {
             if clean {
                 self.give_back(id, out);
+            } else if self.lease(self.slots.get(id).offset).is_some() {
+                self.keep_for_holder(now, id);
             } else {
-                out.push(Effect::Note(Note::ConsumerGone(self.slots.get(id).offset)));
-                self.fail(now, id, CONSUMER_GONE.to_owned(), 0, out);
+                self.consumer_gone(now, id, out);
             }
         }
         true
     }
 
-    /// Makes a message that is in flight ready again, as if this delivery had not been.
+    pub(super) fn consumer_gone(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
+        out.push(Effect::Note(Note::ConsumerGone(self.slots.get(id).offset)));
+        self.fail(now, id, CONSUMER_GONE.to_owned(), 0, out);
+    }
+
+    /// Makes a message that is out ready again, as if this delivery had not been.
     pub(super) fn give_back(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         let slot = self.slots.get_mut(id);
-        slot.attempts = slot.attempts.saturating_sub(1);
+        let has_counted = matches!(slot.state(), State::InFlight { .. });
+        slot.attempts = slot.attempts.saturating_sub(has_counted.into());
         let (offset, attempt) = (slot.offset, slot.attempts);
         self.put(id, State::Ready);
-        if self.progress.attempts(offset).is_some_and(|recorded| recorded.count != attempt) {
+        let is_leased = self.lease(offset).is_some();
+        // The next delivery has the same number, and may go to the same worker.
+        self.lease_epoch = self.lease_epoch.wrapping_add(is_leased.into());
+        if is_leased
+            || self.progress.attempts(offset).is_some_and(|recorded| recorded.count != attempt)
+        {
             self.record(Step::Delivered { offset, attempt }, out);
         }
     }
 
-    fn is_queued(&self, id: SlotId, stream: StreamNo, ticket: u64) -> bool {
+    pub(super) fn is_queued(&self, id: SlotId, stream: StreamNo, ticket: u64) -> bool {
         self.slots.state_of(id) == Some(State::Queued { stream, ticket })
     }
 }

@@ -3,6 +3,7 @@
 //! Law: the cursor passes a dead-lettered message only after its copy is durable. A copy that
 //! fails is tried again, ever more slowly, and `why` says so.
 
+use super::records::Ending;
 use super::slot::{SlotId, State};
 use super::{Effect, Note, Step, Subscription};
 use crate::ids::{Offset, Tick};
@@ -35,7 +36,9 @@ impl Subscription {
             PoisonPolicy::Block => self.block(now, id, out),
             PoisonPolicy::Drop | PoisonPolicy::None => {
                 out.push(Effect::Note(Note::Dropped(offset)));
-                self.finish(id, out);
+                // Its last holder has lost it already, and is not told again.
+                self.forget(id, out);
+                self.end(offset, Ending::Dropped, out);
             }
         }
     }
@@ -83,7 +86,7 @@ impl Subscription {
         let slot = self.slots.get(id);
         if matches!(slot.state(), State::DeadLettering { .. }) && !slot.is_wanted {
             out.push(Effect::Note(Note::DeadLetter(offset)));
-            self.finish(id, out);
+            self.end(offset, Ending::DeadLettered, out);
         }
     }
 

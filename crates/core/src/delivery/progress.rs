@@ -7,6 +7,7 @@
 //! Law: applying the same records in the same order gives the same progress, and applying a
 //! record twice changes nothing.
 
+use super::records::{TaskRecords, TaskStep, take_range};
 use crate::ids::{Offset, SubscriptionId};
 use std::collections::BTreeMap;
 
@@ -61,6 +62,14 @@ pub enum Step {
         /// The first unfinished offset.
         cursor: Offset,
     },
+    /// Something of a task. A lease ends with the next `Failed` or `Delivered` of its message.
+    Task(Box<TaskStep>),
+}
+
+impl From<TaskStep> for Step {
+    fn from(step: TaskStep) -> Step {
+        Step::Task(Box::new(step))
+    }
 }
 
 /// Failures of a message that is not finished.
@@ -87,6 +96,7 @@ pub struct Progress {
     finished_len: u64,
     /// Failures of unfinished messages.
     attempts: BTreeMap<Offset, Attempts>,
+    tasks: TaskRecords,
 }
 
 impl Progress {
@@ -126,6 +136,11 @@ impl Progress {
         self.attempts.get(&offset)
     }
 
+    /// Leases, checkpoints and keys.
+    pub fn tasks(&self) -> &TaskRecords {
+        &self.tasks
+    }
+
     /// All unfinished messages that have failed, in offset order.
     pub fn failures(&self) -> impl Iterator<Item = (Offset, &Attempts)> {
         self.attempts.iter().map(|(offset, attempts)| (*offset, attempts))
@@ -159,11 +174,15 @@ impl Progress {
                 steps.push(Step::Delayed { offset: *offset, delay_ms: attempts.delay_ms });
             }
         }
+        steps.extend(self.tasks.restate().map(Step::from));
         steps
     }
 
     /// Takes one step.
     pub fn apply(&mut self, step: &Step) {
+        if let Step::Failed { offset, .. } | Step::Delivered { offset, .. } = step {
+            self.tasks.leases.remove(offset);
+        }
         match step {
             Step::Finished { first, end } => self.finish(*first, *end),
             Step::Failed { offset, attempt, blocked, reason } => {
@@ -192,6 +211,11 @@ impl Progress {
                 }
             }
             Step::Moved { cursor } => *self = Progress::at(*cursor),
+            Step::Task(step) => match **step {
+                TaskStep::Leased(offset, _) | TaskStep::Saved(offset, _)
+                    if self.is_finished(offset) => {}
+                _ => self.tasks.apply(step),
+            },
         }
     }
 
@@ -200,7 +224,8 @@ impl Progress {
         if first >= end {
             return;
         }
-        self.forget_attempts(first, end);
+        take_range(&mut self.attempts, first, end, drop);
+        self.tasks.finish(first, end);
         if self.finished.is_empty() && first == self.cursor {
             // Most messages are finished in order.
             self.cursor = end;
@@ -227,15 +252,6 @@ impl Progress {
             self.finished.remove(&left);
         }
         (first, end)
-    }
-
-    fn forget_attempts(&mut self, first: Offset, end: Offset) {
-        if self.attempts.is_empty() {
-            return;
-        }
-        while let Some((&offset, _)) = self.attempts.range(first..end).next() {
-            self.attempts.remove(&offset);
-        }
     }
 }
 

@@ -24,11 +24,13 @@ use crate::ids::{Offset, Tick};
 pub(super) type SlotId = u32;
 /// An open stream's number. It is given again once the stream is gone.
 pub(super) type StreamNo = u32;
-/// A key's number, in KeyShared. It is given again once no message of the key is held.
+/// A key's number, where the gate has keys. It is given again once no message of the key is held.
 pub(super) type KeyId = u32;
 
 /// No slot.
 pub(super) const NIL: SlotId = SlotId::MAX;
+/// The stream of a lease whose holder has none.
+pub(super) const AWAY: StreamNo = StreamNo::MAX;
 /// Slots of one chunk.
 const CHUNK_LEN: usize = 256;
 /// Slots for which room is kept while there are none: a queue of few messages takes and frees nothing for each.
@@ -56,6 +58,11 @@ pub(super) enum State {
 }
 
 impl State {
+    /// Whether a consumer has the message, or is about to.
+    pub fn is_out(self) -> bool {
+        matches!(self, State::Queued { .. } | State::InFlight { .. })
+    }
+
     /// When this state ends by itself.
     pub fn timer(self) -> Option<Tick> {
         match self {

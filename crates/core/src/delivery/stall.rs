@@ -32,7 +32,7 @@ impl Subscription {
             return None;
         }
         let is_reading = self.reader.retry().is_some() || self.bodies.are_coming();
-        let has_nothing = self.slots.len() == 0 && !is_reading;
+        let has_nothing = self.slots.len() == 0 && !is_reading && self.why_deferred(now).is_none();
         let is_stalled =
             has_nothing || self.gate.has_taker(&self.slots, &self.members, &self.streams);
         is_stalled.then_some(Why::Stalled)
@@ -70,7 +70,7 @@ mod tests {
         assert_eq!(engine.stall(Tick(10_000)), None);
         assert_eq!(engine.stall(Tick(10_001)), Some(Why::Overdue { owed, for_ms: 10_001 }));
 
-        let items = vec![Item { offset: Offset(0), key: "k".into(), len: 1 }];
+        let items = vec![Item { offset: Offset(0), key: "k".into(), len: 1, task: None }];
         engine.step(Tick(20_000), Event::Fetched { items, next: Offset(1) }, &mut effects);
         engine.step(Tick(20_000), Event::Drained { consumer, count: 1 }, &mut effects);
         assert_eq!((engine.overdue_at(), engine.stall(Tick(31_000))), (None, None));

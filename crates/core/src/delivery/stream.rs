@@ -4,8 +4,8 @@
 //! messages: one that is settled or void while queued keeps its place until it is drained.
 
 use super::slot::{SlotId, StreamNo};
-use crate::ids::ConsumerId;
-use std::collections::{BTreeMap, VecDeque};
+use crate::ids::{ConsumerId, Offset};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// One open stream.
 #[derive(Debug, Clone)]
@@ -19,11 +19,18 @@ pub(super) struct Stream {
     /// What a client that reads ahead has taken and its application may not have seen, in
     /// delivery order; `None` for a client that does not read ahead.
     pub ahead: Option<VecDeque<(SlotId, u64)>>,
+    /// Most messages that it holds, if it is a worker's.
+    pub concurrency: Option<u32>,
+    /// Its worker has its hands full with other topics, until its connection takes something again.
+    pub is_busy: bool,
+    /// Leases of its consumer from before it was opened, of which that has not spoken yet.
+    pub inherited: BTreeSet<Offset>,
 }
 
 impl Stream {
     pub fn has_room(&self) -> bool {
         self.room > 0
+            && self.concurrency.is_none_or(|max| !self.is_busy && self.held() < u64::from(max))
     }
 
     pub fn push(&mut self, id: SlotId, ticket: u64) {
@@ -34,6 +41,7 @@ impl Stream {
     /// The connection took one; `None` when it claims more than there was.
     pub fn pop(&mut self) -> Option<(SlotId, u64)> {
         let drained = self.queue.pop_front()?;
+        self.is_busy = false;
         self.room = self.room.saturating_add(1);
         Some(drained)
     }
@@ -91,8 +99,16 @@ impl Streams {
             self.list.push(None);
             self.list.len() - 1
         });
-        self.list[place] =
-            Some(Stream { consumer, room, queue: VecDeque::new(), in_flight: 0, ahead: None });
+        self.list[place] = Some(Stream {
+            consumer,
+            room,
+            queue: VecDeque::new(),
+            in_flight: 0,
+            ahead: None,
+            concurrency: None,
+            is_busy: false,
+            inherited: BTreeSet::new(),
+        });
         self.numbers.insert(consumer, place as StreamNo);
         place as StreamNo
     }
@@ -102,6 +118,10 @@ impl Streams {
         let number = self.numbers.remove(&consumer)?;
         let stream = self.list.get_mut(number as usize)?.take()?;
         Some((number, stream))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Stream> {
+        self.list.iter().flatten()
     }
 
     pub fn len(&self) -> usize {

@@ -4,6 +4,9 @@
 //! seen. The property tests hold the engine to this.
 
 use super::Subscription;
+use super::deferred::DEFERRED_MAX;
+use super::fair::KeyLimit;
+use super::gate::Gate;
 use super::slot::{Slot, State};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
@@ -33,6 +36,27 @@ pub enum Why {
     RateLimited {
         /// When the next one may go, in milliseconds from now.
         in_ms: u64,
+    },
+    /// Messages are ready; all their keys are at their limits.
+    KeyLimited {
+        /// That of the oldest.
+        key: Arc<str>,
+        /// Which limit.
+        limit: KeyLimit,
+    },
+    /// What is left waits for its time.
+    NotDue {
+        /// The message that is due first.
+        offset: Offset,
+        /// When, in milliseconds from now.
+        in_ms: u64,
+    },
+    /// So many wait for their time that the log is not read further.
+    DeferredFull,
+    /// What is left waits for somebody to resume it.
+    Parked {
+        /// One of them.
+        offset: Offset,
     },
     /// KeyShared: a poisoned message holds its key.
     KeyBlocked {
@@ -132,6 +156,10 @@ impl Why {
             Why::WindowFull { .. } => "window_full",
             Why::DelayedFull { .. } => "delayed_full",
             Why::RateLimited { .. } => "rate_limited",
+            Why::KeyLimited { .. } => "key_limited",
+            Why::NotDue { .. } => "not_due",
+            Why::DeferredFull => "deferred_full",
+            Why::Parked { .. } => "parked",
             Why::KeyBlocked { .. } => "key_blocked",
             Why::Blocked { .. } => "blocked",
             Why::DeadLetterFailing { .. } => "dead_letter_failing",
@@ -181,6 +209,19 @@ impl fmt::Display for Why {
                     "max_subscription_dispatch_rate is reached: the next message goes in {}",
                     Span(*in_ms)
                 )
+            }
+            Why::KeyLimited { key, limit } => {
+                write!(f, "a task of `{}` waits for {limit}", key.escape_debug())
+            }
+            Why::NotDue { offset, in_ms } => {
+                write!(f, "nothing is due: offset {offset} is next, in {}", Span(*in_ms))
+            }
+            Why::DeferredFull => write!(
+                f,
+                "{DEFERRED_MAX} messages wait for their time: later ones are read as these come due"
+            ),
+            Why::Parked { offset } => {
+                write!(f, "offset {offset} is parked until somebody resumes it")
             }
             Why::KeyBlocked { key, offset, for_ms, attempts, reason } => write!(
                 f,
@@ -239,6 +280,17 @@ impl fmt::Display for Why {
             Why::Stalled => {
                 f.write_str("stalled: nothing holds it, which is a defect of the broker")
             }
+        }
+    }
+}
+
+impl fmt::Display for KeyLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            KeyLimit::Concurrency { max } => {
+                write!(f, "a place among the {max} of its key that may run")
+            }
+            KeyLimit::Rate { in_ms } => write!(f, "the rate of its key, {} more", Span(*in_ms)),
         }
     }
 }
@@ -356,6 +408,14 @@ impl Subscription {
         };
         let blocked = if counts.blocked > 0 { first(&is_blocked) } else { None };
         let failing = if self.failed_copies.is_empty() { None } else { first(&is_failing) };
+        if let Gate::Fair(gate) = &self.gate
+            && !has_sendable
+            && blocked.or(failing).is_none()
+            && let Some(ready) = first(&Slot::is_ready)
+            && let Some(limit) = gate.limit(ready.key)
+        {
+            return Why::KeyLimited { key: gate.key(ready.key), limit };
+        }
         let holding = || {
             // A ready message that waits for others of its key, or to be read, holds nothing up.
             let is_idle = |id, slot: &Slot| {
@@ -370,8 +430,23 @@ impl Subscription {
         match [self.reader.retry(), self.bodies.retry()].into_iter().flatten().min() {
             Some(retry) => Why::ReadFailing { in_ms: span(now, retry) },
             None if self.reader.is_fetching() || self.bodies.are_coming() => Why::Fetching,
-            None => Why::Stalled,
+            None => self.why_deferred(now).unwrap_or(Why::Stalled),
         }
+    }
+
+    /// What messages wait for that have no slot.
+    pub(super) fn why_deferred(&self, now: Tick) -> Option<Why> {
+        let tasks = self.progress.tasks();
+        Some(match self.deferred.first() {
+            Some(_) if self.deferred.len() >= DEFERRED_MAX => Why::DeferredFull,
+            Some((_, offset)) if tasks.parked(offset).is_some() => Why::Parked { offset },
+            Some((at, offset)) => {
+                Why::NotDue { offset, in_ms: at.0.saturating_sub(self.wall(now).0) }
+            }
+            None => {
+                Why::Parked { offset: *tasks.saved.iter().find(|(_, it)| it.parked.is_some())?.0 }
+            }
+        })
     }
 
     fn why_not(&self, now: Tick, slot: &Slot) -> Why {

@@ -36,6 +36,7 @@ mod secured;
 mod secured_clients;
 mod security;
 mod stop;
+mod tasks;
 mod templates;
 mod tools;
 mod traces;

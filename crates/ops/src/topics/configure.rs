@@ -42,6 +42,9 @@ struct Change {
     /// A limit, such as max_publish_rate=500; 0 is no limit
     #[arg(long, value_name = "NAME=N")]
     limit: Vec<Pair>,
+    /// How its tasks are handed out, such as concurrency_per_key=2, rate_per_key=10/s or priorities=weighted
+    #[arg(long, value_name = "SETTING=VALUE")]
+    queue: Vec<Pair>,
     /// A label
     #[arg(long, value_name = "KEY=VALUE")]
     label: Vec<Pair>,
@@ -78,6 +81,7 @@ impl Operation for Configure {
             limits: limits(&change.limit)?,
             dead_letter_topic: change.dead_letter_topic,
             labels: pairs(&change.label)?,
+            queue: pairs(&change.queue)?,
             clear: change.unset,
         };
         let mut control = session.control().await?;

@@ -9,6 +9,8 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::TopicName;
+use danube_core::quantity::duration_ms;
+use danube_core::task::attribute::DELIVER_AT;
 use danube_wire::proto::danube::producer_service_client::ProducerServiceClient;
 use danube_wire::proto::danube::{MsgId, ProducerRequest, StreamMessage};
 use danube_wire::proto::danube_admin::Empty;
@@ -33,6 +35,9 @@ pub struct Publish {
     /// An attribute
     #[arg(short, long, value_name = "KEY=VALUE")]
     attribute: Vec<Pair>,
+    /// Deliver it no sooner than this from now: 500ms, 30s, 12h
+    #[arg(long, value_name = "DURATION")]
+    delay: Option<String>,
 }
 
 /// What was published.
@@ -57,7 +62,8 @@ impl Operation for Publish {
 
     async fn run(self, session: &Session) -> Result<Published, OpError> {
         let topic = self.topic.name()?;
-        let attributes = pairs(&self.attribute)?;
+        let mut attributes = pairs(&self.attribute)?;
+        let delay_ms = self.delay.as_deref().map(duration_ms).transpose()?;
         let doing = format!("message to `{topic}` cannot be published");
         let described = super::description(&topic, session).await?;
         let owner = described.partitions.first().map(|first| first.broker_id.clone());
@@ -84,6 +90,8 @@ impl Operation for Publish {
         let producer = producer.map_err(|status| channel::error(&doing, &status))?;
         let bytes = self.message.len() as u64;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let due = delay_ms.map(|ms| now.as_millis() + u128::from(ms));
+        attributes.extend(due.map(|due| (DELIVER_AT.to_owned(), due.to_string())));
         let message = StreamMessage {
             request_id: 2,
             msg_id: Some(MsgId {

@@ -1,7 +1,7 @@
 //! What a consumer is to be, and subscribing it.
 
-use super::Consumer;
 use super::crew::{Crew, Spec};
+use super::{Consumer, Leases};
 use crate::cluster::{Cluster, is_pattern};
 use crate::error::Error;
 use crate::producer::fresh_name;
@@ -86,6 +86,7 @@ pub struct ConsumerBuilder {
     credit: Credit,
     in_flight_max: u32,
     ack_linger: Duration,
+    leases: Option<Arc<Leases>>,
 }
 
 impl ConsumerBuilder {
@@ -105,6 +106,7 @@ impl ConsumerBuilder {
             },
             in_flight_max: 0,
             ack_linger: ACK_LINGER_DEFAULT,
+            leases: None,
         }
     }
 
@@ -191,6 +193,14 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Makes it a worker's: what it is given goes to `leases`, and not to its inbox.
+    pub(crate) fn works(mut self, concurrency: u32, leases: Arc<Leases>) -> ConsumerBuilder {
+        // A task's credit comes back when it has ended, whatever its size.
+        self.credit = Credit { consumer: 0, messages: concurrency, bytes: u64::MAX / 4 };
+        self.leases = Some(leases);
+        self
+    }
+
     /// Subscribes to every partition that there is now, and makes the subscription where it is new. Topics that
     /// a pattern names are joined as they are made, and then nothing of them is missed.
     ///
@@ -236,8 +246,10 @@ impl ConsumerBuilder {
             key_filters: self.key_filters,
             start: self.start.map(Position::on_wire),
             in_flight_max: self.in_flight_max,
+            concurrency: if self.leases.is_some() { self.credit.messages } else { 0 },
         };
-        let spec = Spec { open, credit: self.credit, ack_linger: self.ack_linger };
+        let spec =
+            Spec { open, credit: self.credit, ack_linger: self.ack_linger, leases: self.leases };
         let (crew, subscribed) = Crew::new(&self.cluster, spec, topics);
         let task = Some(tokio::spawn(Arc::clone(&crew).run()));
         // Made before the wait, so that topics are left if one of them refuses.

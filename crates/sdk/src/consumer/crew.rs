@@ -9,6 +9,7 @@
 //! reached the pauses grow.
 
 use super::inbox::{Chunk, Inbox, Room};
+use super::leases::Leases;
 use super::member::Member;
 use crate::cluster::{Cluster, Route, is_pattern};
 use crate::error::{Error, Trouble};
@@ -30,6 +31,8 @@ pub(super) struct Spec {
     pub(super) credit: Credit,
     /// How long acks wait for others.
     pub(super) ack_linger: Duration,
+    /// Where deliveries go, if it is a worker.
+    pub(super) leases: Option<Arc<Leases>>,
 }
 
 /// See the module documentation.
@@ -129,6 +132,10 @@ impl Crew {
         OpenConsumer { consumer, ..self.spec.open.clone() }
     }
 
+    pub(super) fn leases(&self) -> Option<&Arc<Leases>> {
+        self.spec.leases.as_ref()
+    }
+
     pub(super) fn credit(&self) -> Credit {
         self.spec.credit
     }
@@ -151,7 +158,8 @@ impl Crew {
     /// Whether this much room should be told to the broker.
     pub(super) fn is_worth_telling(&self, room: Room) -> bool {
         let Credit { messages, bytes, .. } = self.spec.credit;
-        room.messages >= messages.div_ceil(4) || room.bytes >= bytes / 4
+        let enough = if self.spec.leases.is_some() { 1 } else { messages.div_ceil(4) };
+        room.messages >= enough || room.bytes >= bytes / 4
     }
 
     /// The application is done: what it holds goes back.

@@ -39,7 +39,8 @@ impl Receiving {
         let cluster = Arc::new(Cluster::new(url, Options::default()));
         let credit = Credit { consumer: 0, messages: batch, bytes: u64::MAX };
         let (open, ack_linger) = (OpenConsumer::default(), Duration::ZERO);
-        let (crew, _) = Crew::new(&cluster, Spec { open, credit, ack_linger }, Vec::new());
+        let (crew, _) =
+            Crew::new(&cluster, Spec { leases: None, open, credit, ack_linger }, Vec::new());
         let member = link.add_consumer(|number| Member::new(number, &link, &crew));
         let member = member.expect("the session goes on");
         let queue = member.joined(Joined { queue: 1, ..Joined::default() }).expect("a topic's");

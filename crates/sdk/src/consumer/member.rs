@@ -14,6 +14,7 @@ use super::ranges::{Range, Ranges};
 use super::settle::{Answer, Answering, Outcome, Ticket};
 use crate::error::Trouble;
 use crate::link::Link;
+use crate::message::millis;
 use danube_wire::proto::stream::{
     CloseConsumer, Credit, Extension, Join, Joined, Left, Nack, Settle, Settled,
 };
@@ -60,8 +61,8 @@ struct Outgoing {
 #[derive(Debug, Default)]
 struct Sheet {
     acks: Ranges,
-    nacks: Vec<Nack>,
-    extensions: Vec<Extension>,
+    /// All but the acks.
+    rest: Settle,
     answer: Option<Arc<Answer>>,
     /// It is among those that wait to be sent.
     is_waiting: bool,
@@ -246,8 +247,7 @@ impl Member {
                 queue,
                 id,
                 acks: std::mem::take(&mut sheet.acks).into_sorted(),
-                nacks: std::mem::take(&mut sheet.nacks),
-                extensions: std::mem::take(&mut sheet.extensions),
+                ..std::mem::take(&mut sheet.rest)
             });
         }
         if closes {
@@ -263,7 +263,9 @@ impl Member {
         self.crew.joined(self, &topic);
         (number > 0).then(|| {
             self.outgoing.lock().queues.insert(number, Sheet::default());
-            Arc::new(Queue { number, topic, member: Arc::clone(self) })
+            let queue = Arc::new(Queue { number, topic, member: Arc::clone(self) });
+            self.crew.leases().inspect(|leases| leases.joined(&queue));
+            queue
         })
     }
 
@@ -272,6 +274,7 @@ impl Member {
         lose(sheet.into_iter().flat_map(Sheet::into_answers));
         let room = self.crew.inbox().forget(|queue| queue.is(self, left.queue));
         self.give_back(room);
+        self.crew.leases().inspect(|leases| leases.left(&left));
         self.crew.left(self, left);
     }
 
@@ -320,7 +323,10 @@ impl Queue {
 
     pub(crate) fn delivered(self: &Arc<Queue>, deliveries: Deliveries) {
         let crew = &self.member.crew;
-        crew.receive(Chunk::new(Arc::clone(self), deliveries));
+        match crew.leases() {
+            Some(leases) => leases.delivered(self, deliveries),
+            None => crew.receive(Chunk::new(Arc::clone(self), deliveries)),
+        }
     }
 
     pub(crate) fn settled(self: &Arc<Queue>, settled: Settled) {
@@ -328,6 +334,7 @@ impl Queue {
             let (who, reason) = (self.member.crew.who(&self.topic), &settled.failure);
             tracing::warn!(%reason, "acks of {who} were not taken");
         }
+        self.member.crew.leases().inspect(|leases| leases.settled(&self.topic, &settled));
         if !settled.stale.is_empty() {
             let room = self.member.crew.inbox().forget_stale(self, &settled.stale);
             self.give_back(room);
@@ -385,24 +392,23 @@ impl Queue {
         })
     }
 
+    /// Says at once what is no ack.
+    pub(super) fn say(&self, of: Ranges, add: impl FnOnce(&mut Settle)) -> Ticket {
+        self.ask(of, Duration::ZERO, 0, |sheet, _| add(&mut sheet.rest))
+    }
+
     pub(super) fn nack(&self, range: Range, delay: Duration, reason: String) -> Ticket {
         let nack = Nack { range: Some(range), delay_ms: millis(delay), reason };
-        self.ask(Ranges::one(range), Duration::ZERO, 0, |sheet, _| sheet.nacks.push(nack))
+        self.say(Ranges::one(range), |settle| settle.nacks.push(nack))
     }
 
     pub(super) fn extend(&self, range: Range, by: Duration) -> Ticket {
         let extension = Extension { range: Some(range), by_ms: millis(by) };
-        self.ask(Ranges::one(range), Duration::ZERO, 0, |sheet, _| sheet.extensions.push(extension))
+        self.say(Ranges::one(range), |settle| settle.extensions.push(extension))
     }
 
     /// Asks for more time for what waits in the inbox; nobody awaits the answer.
     pub(super) fn keep(&self, extensions: Vec<Extension>) {
-        drop(self.ask(Ranges::default(), Duration::ZERO, 0, |sheet, _| {
-            sheet.extensions.extend(extensions);
-        }));
+        drop(self.say(Ranges::default(), |settle| settle.extensions.extend(extensions)));
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

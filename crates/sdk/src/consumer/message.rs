@@ -4,6 +4,7 @@ use super::member::Queue;
 use super::ranges::Range;
 use crate::trace_context;
 use bytes::Bytes;
+use danube_core::task::attribute;
 use danube_wire::record::Record;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -171,6 +172,16 @@ impl Message {
     /// ```
     pub fn trace_context(&self) -> opentelemetry::Context {
         trace_context::extract(|name| self.attribute(name).map(str::to_owned))
+    }
+
+    /// The last checkpoint of an earlier delivery.
+    pub fn checkpoint(&self) -> Option<Vec<u8>> {
+        self.record.saved(attribute::CHECKPOINT)
+    }
+
+    /// What it was resumed with, if it has been parked.
+    pub fn answer(&self) -> Option<Vec<u8>> {
+        self.record.saved(attribute::ANSWER)
     }
 
     /// The delivery as the wire names it.

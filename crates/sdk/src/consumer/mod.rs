@@ -9,6 +9,7 @@
 mod builder;
 mod crew;
 mod inbox;
+mod leases;
 pub(crate) mod measured;
 mod member;
 mod message;
@@ -16,6 +17,7 @@ mod ranges;
 mod settle;
 
 pub use builder::{ConsumerBuilder, Position};
+pub(crate) use leases::{Lease, Leases, Word};
 pub(crate) use member::{Member, Queue};
 pub use message::Message;
 pub use settle::{Ack, Extension};

@@ -92,7 +92,8 @@ impl Desk {
     fn read(&mut self, from: Offset, max: u32) -> (Vec<Item>, Offset) {
         let end = (from.0 + u64::from(max)).min(self.tail);
         let key = |offset| Arc::from(format!("key-{offset}"));
-        let item = |offset| Item { offset: Offset(offset), key: key(offset), len: 1_000 };
+        let item =
+            |offset| Item { offset: Offset(offset), key: key(offset), len: 1_000, task: None };
         self.bodies.extend((from.0..end).map(Offset));
         self.bodies_max = self.bodies_max.max(self.bodies.len());
         ((from.0..end).map(item).collect(), Offset(end))

@@ -5,7 +5,8 @@
 
 use super::HEAP;
 use danube_core::delivery::{Config, Effect, Event, Item, Progress, Subscription};
-use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick};
+use danube_core::task::Task;
+use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick, WallMs};
 use std::sync::Arc;
 
 const MILLION: u64 = 1_000_000;
@@ -32,7 +33,12 @@ fn load(kind: SubscriptionType, window_max: u32, total: u64, keys: &[Arc<str>]) 
                 Effect::Fetch { from, max } => {
                     let next = Offset((from.0 + u64::from(max)).min(total));
                     let key = |offset: u64| keys[(offset % keys.len() as u64) as usize].clone();
-                    let item = |offset| Item { offset: Offset(offset), key: key(offset), len: 1 };
+                    let item = |offset| Item {
+                        offset: Offset(offset),
+                        key: key(offset),
+                        len: 1,
+                        task: None,
+                    };
                     let items = (from.0..next.0).map(item).collect();
                     events.push(Event::Fetched { items, next });
                 }
@@ -83,4 +89,30 @@ fn a_message_that_is_not_settled_weighs_less_than_64_bytes() {
     println!("held behind 10,000 keys, KeyShared: {bytes} bytes a message");
     assert_eq!(engine.stats(Tick(0)).ready, MILLION - 10_000);
     assert!(bytes < 64, "{bytes} bytes for a message that waits for its key");
+    drop(engine);
+
+    let (bytes, engine) = weigh(MILLION, a_million_delayed_and_one_that_is_not);
+    println!("delayed: {bytes} bytes a message");
+    assert_eq!(engine.stats(Tick(0)).queued, 1, "they stop nobody");
+    assert!(bytes < 40, "{bytes} bytes for a message that waits for its time");
+}
+
+fn a_million_delayed_and_one_that_is_not() -> Subscription {
+    let config = Config::new(SubscriptionType::Shared, FailurePolicy::default(), 64);
+    let mut engine = Subscription::new(config, Progress::default(), Offset(MILLION + 1));
+    let mut effects = Vec::new();
+    engine.step(Tick(0), Event::Opened { consumer: ConsumerId(1), room: 64 }, &mut effects);
+    while let Some(Effect::Fetch { from, max }) = std::mem::take(&mut effects).pop() {
+        let item = |offset| {
+            let task = Task { deliver_at: Some(WallMs(MILLION - offset)), ..Task::default() };
+            Item { offset: Offset(offset), key: Arc::default(), len: 1, task: Some(Box::new(task)) }
+        };
+        let next = from.plus(max.into());
+        engine.step(
+            Tick(0),
+            Event::Fetched { items: (from.0..next.0).map(item).collect(), next },
+            &mut effects,
+        );
+    }
+    engine
 }

@@ -4,6 +4,7 @@
 //! memory than they have themselves.
 
 use crate::format::input::Input;
+use crate::format::task;
 use danube_core::delivery::progress::{ProgressRecord, Step};
 use danube_core::{Offset, SubscriptionId};
 
@@ -47,6 +48,7 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
                 out.extend(offset.0.to_le_bytes());
                 out.extend(delay_ms.to_le_bytes());
             }
+            Step::Task(step) => task::encode(step, &mut out),
         }
     }
     out
@@ -69,7 +71,7 @@ pub(crate) fn decode(payload: &[u8], count: u32) -> Option<Vec<ProgressRecord>> 
             MOVED => Step::Moved { cursor: Offset(input.u64()?) },
             DELIVERED => Step::Delivered { offset: Offset(input.u64()?), attempt: input.u32()? },
             DELAYED => Step::Delayed { offset: Offset(input.u64()?), delay_ms: input.u64()? },
-            _ => return None,
+            kind => task::decode(kind, &mut input)?.into(),
         };
         records.push(ProgressRecord { subscription, step });
     }

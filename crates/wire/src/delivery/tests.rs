@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::connect::Connector;
+use crate::proto::danube;
 use crate::proto::danube::consumer_service_client::ConsumerServiceClient;
 use crate::proto::danube::consumer_service_server::{ConsumerService, ConsumerServiceServer};
 use crate::proto::danube::{
@@ -93,6 +94,27 @@ impl ConsumerService for Echo {
 
     async fn nack(&self, _: Request<NackRequest>) -> Result<Response<NackResponse>, Status> {
         Err(Status::invalid_argument("nack without msg_id"))
+    }
+
+    async fn extend_visibility(
+        &self,
+        _: Request<danube::ExtendVisibilityRequest>,
+    ) -> Result<Response<danube::ExtendVisibilityResponse>, Status> {
+        Err(Status::unimplemented("not asked here"))
+    }
+
+    async fn report_progress(
+        &self,
+        _: Request<danube::ReportProgressRequest>,
+    ) -> Result<Response<danube::ReportProgressResponse>, Status> {
+        Err(Status::unimplemented("not asked here"))
+    }
+
+    async fn cancel_task_tree(
+        &self,
+        _: Request<danube::CancelTaskTreeRequest>,
+    ) -> Result<Response<danube::CancelTaskTreeResponse>, Status> {
+        Err(Status::unimplemented("not asked here"))
     }
 }
 

@@ -3,6 +3,8 @@
 //! Law: they are the broker's alone: what a client publishes under these names is stripped, so
 //! that nobody can forge them.
 
+use danube_core::task::attribute::{ANSWER, CHECKPOINT, SCHEDULE, SCHEDULED_FOR};
+
 /// The topic in which a dead letter failed for the first time.
 pub const ORIGINAL_TOPIC: &str = "x-original-topic";
 /// The subscription in which it failed.
@@ -40,9 +42,9 @@ const RESERVED_PREFIXES: [&str; 7] = [
     "x-danube-replayed-",
     RECOVERED_FROM,
 ];
-const RESERVED_TASK_PATH: &str = "x-task-path";
+const RESERVED: [&str; 5] = ["x-task-path", CHECKPOINT, ANSWER, SCHEDULE, SCHEDULED_FOR];
 
 /// Whether `key` is an attribute that the broker strips from what clients publish.
 pub fn is_reserved(key: &str) -> bool {
-    key == RESERVED_TASK_PATH || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+    RESERVED.contains(&key) || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }

@@ -18,6 +18,7 @@ use crate::trace_context::{TRACEPARENT, TRACESTATE};
 use bytes::{BufMut, Bytes};
 use danube_core::ProducerId;
 use danube_core::name::ProducerName;
+use danube_core::task::attribute::PREFIX;
 use prost::Message as _;
 use std::ops::Range;
 
@@ -35,6 +36,8 @@ pub struct Checked {
     pub traceparent: Option<Range<usize>>,
     /// Where the value of the attribute `tracestate` lies.
     pub tracestate: Option<Range<usize>>,
+    /// Whether it has any attribute of a task.
+    pub is_task: bool,
     /// Whether there are attributes that only the broker may write.
     has_reserved: bool,
 }
@@ -58,6 +61,7 @@ pub fn check(bytes: &[u8], range: Range<usize>) -> Result<Checked, RecordError> 
             }
             (ATTRIBUTES, Value::Delimited(range)) => {
                 let (key, value) = entry(bytes, range)?;
+                checked.is_task |= bytes[key.clone()].starts_with(PREFIX.as_bytes());
                 match str_at(bytes, &key) {
                     Some(TRACEPARENT) => checked.traceparent = Some(value),
                     Some(TRACESTATE) => checked.tracestate = Some(value),

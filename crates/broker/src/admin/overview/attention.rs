@@ -87,7 +87,7 @@ fn rank(code: &str) -> Option<u8> {
         "key_blocked" | "blocked" => 3,
         "failing" => 4,
         "no_consumer" | "no_consumer_for_key" => 5,
-        "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" => 6,
+        "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" | "deferred_full" => 6,
         "dead_letters" => 7,
         _ => return None,
     })

@@ -3,9 +3,11 @@
 //! Law: a publish never waits for a consumer, and nothing of it touches the log.
 
 mod offsets;
+mod replies;
 mod subscription;
 
 pub(crate) use offsets::VolatileOffsets;
+pub(crate) use replies::ephemeral;
 
 use super::TopicIdentity;
 use super::claim::{Claim, Outcome, Settling};
@@ -13,13 +15,16 @@ use super::describe::SubscriptionDescription;
 use super::dispatch::{Dispatch, Range, Refusal};
 use super::message::{BatchFault, OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
 use super::stream::{Ended, Signals, Wire};
+use super::tasks::{Seen, TaskCall};
 use super::vitals::Sums;
 use crate::metrics::TopicMetrics;
 use crate::topic::Home;
 use bytes::Bytes;
 use danube_catalog as catalog;
+use danube_catalog::Tombstones;
 use danube_catalog::settings::Limit;
 use danube_core::sequence::Opened;
+use danube_core::task::attribute::ROOT;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
 };
@@ -40,6 +45,7 @@ pub(super) struct FanoutTopic {
     subscriptions: BTreeMap<SubscriptionName, FanoutSubscription>,
     /// Messages that a subscription hands out, per second; 0 is no limit.
     dispatch_rate: u32,
+    cancelled: Tombstones,
 }
 
 impl FanoutTopic {
@@ -65,6 +71,7 @@ impl FanoutTopic {
             signals: Arc::clone(signals),
             subscriptions: record.subscriptions.iter().map(load).collect(),
             dispatch_rate,
+            cancelled: record.cancelled.clone(),
         }
     }
 
@@ -87,6 +94,11 @@ impl FanoutTopic {
         }
         // Only now, so that what cannot be read uses none.
         self.offsets.take(batch.len() as u64);
+        if !self.cancelled.is_empty() {
+            batch.retain(|it| {
+                it.record.attribute(ROOT).is_none_or(|root| self.cancelled.get(root).is_none())
+            });
+        }
         for subscription in self.subscriptions.values_mut() {
             subscription.publish(now, &batch);
         }
@@ -144,7 +156,9 @@ impl Dispatch for FanoutTopic {
     fn follow(&mut self, _: Tick, _: &SubscriptionName, _: &catalog::Subscription) {}
 
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
-        self.subscriptions.iter().map(|(name, known)| (name.clone(), known.id)).collect()
+        let listed =
+            self.subscriptions.iter().filter(|(_, known)| !replies::is_ephemeral(known.id));
+        listed.map(|(name, known)| (name.clone(), known.id)).collect()
     }
 
     fn attach(
@@ -204,6 +218,21 @@ impl Dispatch for FanoutTopic {
             "topic `{}` is NonReliable: it keeps nothing that could be purged",
             self.topic.name
         ))));
+    }
+
+    fn cancel(&mut self, _: Tick, cancelled: &Tombstones) {
+        self.cancelled = cancelled.clone();
+    }
+
+    /// Nothing is kept, so nobody holds anything.
+    fn tasks(&mut self, _: Tick, call: TaskCall, _: &dyn Fn(ConsumerId) -> String) {
+        match call {
+            TaskCall::Interrupted { reply, .. } => drop(reply.send(Ok(0))),
+            TaskCall::Change { reply, .. } => drop(reply.send(Ok(Vec::new()))),
+            TaskCall::Look { reply, .. } => {
+                drop(reply.send(Ok(Seen { consumers: self.connected(), ..Seen::default() })))
+            }
+        }
     }
 
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {

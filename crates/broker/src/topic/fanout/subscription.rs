@@ -9,6 +9,7 @@ use super::super::TopicIdentity;
 use super::super::describe::SubscriptionDescription;
 use super::super::dispatch::Refusal;
 use super::super::stream::{ConsumerQueue, Ended, QueueReader, Signals, StreamKey, queued_len};
+use super::replies::is_ephemeral;
 use crate::clock::Clock;
 use crate::metrics::SubscriptionMetrics;
 use crate::topic::Home;
@@ -239,6 +240,11 @@ impl FanoutSubscription {
 
     /// When the subscription has been without consumers for too long.
     pub(super) fn expires_at(&self) -> Option<Tick> {
+        if is_ephemeral(self.id) && self.connected() == 0 {
+            let expected =
+                self.consumers.values().map(|it| it.attached_at.after_ms(OPENING_MAX_MS));
+            return expected.max().or(Some(self.idle_since));
+        }
         self.consumers.is_empty().then(|| self.idle_since.after_ms(IDLE_MAX_MS))
     }
 

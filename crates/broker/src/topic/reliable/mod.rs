@@ -6,6 +6,7 @@ mod bodies;
 mod dead_letter;
 mod progress;
 mod subscription;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -17,7 +18,9 @@ use super::dispatch::{Dispatch, Range, Refusal};
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
 use super::publish::append_fault;
 use super::stream::{Ended, Signals, Wire};
+use super::tasks::{TaskCall, reorders};
 use super::vitals::Sums;
+use crate::clock::Clock;
 use crate::metrics::TopicMetrics;
 use crate::topic::Home;
 use danube_catalog as catalog;
@@ -29,7 +32,7 @@ use danube_core::{
 use danube_store::{ReadBatch, ReadError, TopicLog};
 use dead_letter::Letter;
 use progress::ProgressJournal;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use subscription::{ReliableSubscription, Turn};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -102,6 +105,12 @@ pub(super) struct ReliableTopic {
     dispatch_rate: u32,
     /// Dead letters of this turn.
     letters: Vec<Letter>,
+    /// The tombstones that its subscriptions were told of.
+    cancelled: catalog::Tombstones,
+    /// How many deliveries the latest of them took away, until somebody asks.
+    interrupted: VecDeque<(Arc<str>, u32)>,
+    /// Whether the log says that it has messages with queue attributes.
+    reorders: bool,
 }
 
 impl ReliableTopic {
@@ -119,6 +128,9 @@ impl ReliableTopic {
             home: Arc::clone(home),
             topic: Arc::clone(topic),
             tail: log.bounds().next,
+            reorders: reorders(&log),
+            cancelled: record.cancelled.clone(),
+            interrupted: VecDeque::new(),
             log,
             metrics: Arc::clone(metrics),
             signals: Arc::clone(signals),
@@ -130,14 +142,18 @@ impl ReliableTopic {
             dispatch_rate: 0,
             letters: Vec::new(),
         };
+        let now = home.clock.now();
+        if loaded.reorders {
+            signals.set_reorders();
+        }
         for (name, known) in &record.subscriptions {
-            loaded.insert(name, known);
+            loaded.insert(now, name, known);
             if known.kind == SubscriptionType::KeyShared {
                 loaded.remember(name, known);
             }
         }
         loaded.tell_subscriptions();
-        loaded.set_rate(home.clock.now());
+        loaded.set_rate(now);
         loaded
     }
 
@@ -178,15 +194,20 @@ impl ReliableTopic {
         });
     }
 
-    fn insert(&mut self, name: &SubscriptionName, record: &catalog::Subscription) {
+    fn insert(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
         let loaded = ReliableSubscription::load(&self.home, &self.topic, &self.log, name, record);
         self.names.insert(loaded.id, name.clone());
         self.subscriptions.insert(name.clone(), loaded);
+        let cancelled = self.cancelled.clone();
+        self.with(now, name, |known, turn| {
+            known.follow_queue(turn);
+            known.cancel(turn, &cancelled, |_, _| ());
+        });
     }
 
     /// Takes in a subscription that is new.
     fn begin(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
-        self.insert(name, record);
+        self.insert(now, name, record);
         self.tell_subscriptions();
         let rate = self.dispatch_rate;
         self.with(now, name, |known, turn| known.set_rate(turn, rate));
@@ -207,6 +228,7 @@ impl ReliableTopic {
             signals: &self.signals,
             completions: &self.completions,
             steps: &mut self.progress.steps,
+            waiting: &mut self.progress.waiting,
             letters: &mut self.letters,
         };
         Some(act(known, turn))
@@ -238,6 +260,7 @@ impl ReliableTopic {
             signals: &self.signals,
             completions: &self.completions,
             steps: &mut self.progress.steps,
+            waiting: &mut self.progress.waiting,
             letters: &mut self.letters,
         };
         for known in self.subscriptions.values_mut() {
@@ -319,6 +342,7 @@ impl Dispatch for ReliableTopic {
     fn settings_changed(&mut self, now: Tick) {
         self.tell_retention();
         self.set_rate(now);
+        self.with_each(now, ReliableSubscription::follow_queue);
     }
 
     fn follow(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
@@ -378,6 +402,9 @@ impl Dispatch for ReliableTopic {
         claims: Vec<Claim>,
         done: Settling,
     ) {
+        if let Err(fault) = self.check_saved(subscription, &claims) {
+            return done(Err(fault));
+        }
         // What a client speaks of it has taken before.
         self.on_drained(now);
         let outcomes = self.with(now, subscription, |known, turn| {
@@ -416,6 +443,14 @@ impl Dispatch for ReliableTopic {
         self.progress.waiting.push(Waiting::Moved(reply));
     }
 
+    fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones) {
+        self.on_tombstones(now, cancelled);
+    }
+
+    fn tasks(&mut self, now: Tick, call: TaskCall, name: &dyn Fn(ConsumerId) -> String) {
+        self.on_task_call(now, call, name);
+    }
+
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {
         if let Some(mut known) = self.subscriptions.remove(subscription) {
             self.names.remove(&known.id);
@@ -425,12 +460,14 @@ impl Dispatch for ReliableTopic {
     }
 
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
+        self.note_reordering(now);
         self.on_tail(now);
         self.on_drained(now);
         for key in self.signals.take_closed() {
             self.with_id(now, key.subscription, |known, turn| known.closed(turn, key));
         }
-        self.with_each(now, |known, turn| known.on_deadline(turn));
+        let wall = Clock::wall();
+        self.with_each(now, |known, turn| known.on_deadline(turn, wall));
         // Reads that memory can serve complete at once, also those that these ones cause.
         while self.signals.take_completed() {
             while let Ok(completion) = self.completed.try_recv() {

@@ -4,8 +4,10 @@
 //! The driver keeps the bodies of messages that are fetched and neither finished nor evicted; the
 //! engine keeps to the byte budget.
 
+mod tasks;
+
 use super::super::TopicIdentity;
-use super::super::claim::{Claim, Outcome, Verdict};
+use super::super::claim::{Claim, Outcome, Verdict, Waiting};
 use super::super::describe::SubscriptionDescription;
 use super::super::dispatch::Refusal;
 use super::super::stream::{ConsumerQueue, Ended, QueueReader, Signals, StreamKey, Terms, Wire};
@@ -17,6 +19,7 @@ use crate::clock::Clock;
 use crate::metrics::SubscriptionMetrics;
 use crate::topic::Home;
 use crate::traces::Deliveries;
+use danube_catalog::Tombstones;
 use danube_core::delivery::{
     Answer, Config, Effect, Event, Item, Note, ProgressRecord, Stats, Step, Subscription,
 };
@@ -50,6 +53,8 @@ pub(super) struct Turn<'a> {
     pub(super) completions: &'a Completions,
     /// Progress to journal at the end of the turn.
     pub(super) steps: &'a mut Vec<ProgressRecord>,
+    /// Who waits for that.
+    pub(super) waiting: &'a mut Vec<Waiting>,
     /// Dead letters to send after that.
     pub(super) letters: &'a mut Vec<Letter>,
 }
@@ -61,7 +66,7 @@ pub(super) struct ReliableSubscription {
     /// Where it began.
     pub(super) start: Offset,
     pub(super) kind: SubscriptionType,
-    engine: Subscription,
+    pub(super) engine: Subscription,
     policy: FailurePolicy,
     window_max: u32,
     /// What the window becomes when a native consumer opens its stream; `None` where somebody set
@@ -81,6 +86,12 @@ pub(super) struct ReliableSubscription {
     /// The first unfinished message, once its age is known or asked for.
     oldest: Option<Offset>,
     traced: Deliveries,
+    /// The tombstones that the engine was told of.
+    cancelled: Tombstones,
+    /// Whether it was told that messages may go out of order.
+    reorders: bool,
+    /// What workers have not taken, and when it goes to others.
+    stranded: Option<(Tick, Vec<(ConsumerId, u64)>)>,
 }
 
 impl ReliableSubscription {
@@ -98,13 +109,19 @@ impl ReliableSubscription {
             .unwrap_or(home.options.dispatch.max_unacked_messages)
             .max(1);
         let progress = log.subscription(record.id, record.start);
-        let config = Config::new(record.kind, policy.clone(), window_max);
+        let config = Config {
+            queue: Arc::clone(&topic.settings.load().queue),
+            records_endings: home.check_tasks().is_ok(),
+            ..Config::new(record.kind, policy.clone(), window_max)
+        };
+        let mut engine = Subscription::new(config, progress, log.bounds().next);
+        engine.set_clock(home.clock.now(), Clock::wall());
         ReliableSubscription {
             id: record.id,
             name: name.clone(),
             start: record.start,
             kind: record.kind,
-            engine: Subscription::new(config, progress, log.bounds().next),
+            engine,
             policy,
             window_max,
             native_window: match record.max_unacked_messages {
@@ -122,6 +139,9 @@ impl ReliableSubscription {
             metrics: home.metrics.subscription(&topic.name, name),
             oldest: None,
             traced: home.traces.deliveries(),
+            cancelled: Tombstones::default(),
+            reorders: false,
+            stranded: None,
         }
     }
 
@@ -162,9 +182,17 @@ impl ReliableSubscription {
     fn become_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
         self.kind = kind;
         self.bodies.clear();
-        let config = Config::new(kind, self.policy.clone(), self.window_max);
+        let Config { queue, records_endings, .. } = self.engine.config().clone();
+        let config = Config {
+            queue,
+            records_endings,
+            ..Config::new(kind, self.policy.clone(), self.window_max)
+        };
         let progress = self.engine.progress().clone();
         self.engine = Subscription::new(config, progress, turn.log.bounds().next);
+        self.engine.set_clock(turn.now, Clock::wall());
+        self.reorders = false;
+        self.follow_queue(turn);
     }
 
     /// Opens the consumer's stream; one it had before ends.
@@ -174,11 +202,17 @@ impl ReliableSubscription {
         consumer: ConsumerId,
         wire: Wire,
     ) -> QueueReader {
+        let mut events = Vec::new();
         if let Some(replaced) = self.streams.remove(&consumer) {
             replaced.end(Ended::Replaced(Fault::retry(format!(
                 "subscription `{}`: the consumer opened another stream, which replaces this one",
                 self.name
             ))));
+            // A worker keeps what it has taken.
+            let is_worker = matches!(wire, Wire::Native { concurrency: Some(_), .. });
+            events.extend(
+                is_worker.then(|| Event::Drained { consumer, count: replaced.take_drained() }),
+            );
         }
         self.generation += 1;
         let key = StreamKey { subscription: self.id, consumer, generation: self.generation };
@@ -187,12 +221,16 @@ impl ReliableSubscription {
         let reader = queue.reader();
         self.streams.insert(consumer, queue);
         self.absent.remove(&consumer);
-        self.step(turn, Event::Opened { consumer, room: wire.queue_len_max() });
+        events.push(Event::Opened { consumer, room: wire.queue_len_max() });
+        if let Wire::Native { concurrency: Some(max), .. } = wire {
+            events.push(Event::Works { consumer, concurrency: max.get() });
+        }
+        self.step_all(turn, events);
         match (wire, self.native_window) {
             (Wire::Compatible, _) => {
                 self.step(turn, Event::ReadsAhead { consumer });
             }
-            (Wire::Native { in_flight_max }, Some(window_max)) => {
+            (Wire::Native { in_flight_max, .. }, Some(window_max)) => {
                 self.window_max = match in_flight_max {
                     // Who says nothing of it leaves it so.
                     Some(max) => *self.native_window.insert(max.get()),
@@ -246,7 +284,7 @@ impl ReliableSubscription {
                     traced.end(offset, "ack");
                 }
                 // What is nacked may be out again already; the note of it came before that.
-                (Verdict::Nack { .. } | Verdict::Extend { .. }, _) => {}
+                _ => {}
             }
             outcome.add(offset, answer);
             offset = offset.next();
@@ -292,7 +330,7 @@ impl ReliableSubscription {
     /// Keeps the bodies of what was read; `None` if it cannot be used.
     fn take_in(
         &mut self,
-        turn: &Turn<'_>,
+        turn: &mut Turn<'_>,
         result: Result<ReadBatch, ReadError>,
     ) -> Option<(Vec<Item>, Offset)> {
         let batch = match result {
@@ -302,16 +340,24 @@ impl ReliableSubscription {
                 return None;
             }
         };
-        // Only KeyShared asks for the key, and making one costs an allocation per message.
-        let (by_key, no_key) = (self.kind == SubscriptionType::KeyShared, Arc::from(""));
+        // Making a key costs an allocation, so neighbours share theirs.
+        let (by_key, is_fair) = (self.kind == SubscriptionType::KeyShared, self.engine.is_fair());
+        let (mut key, mut reorders) = (Arc::<str>::from(""), false);
         let mut items = Vec::with_capacity(batch.records.len());
         let mut bodies = Vec::with_capacity(batch.records.len());
         for (offset, bytes) in batch.records {
             match Record::parse(bytes) {
                 Ok(record) => {
                     let len = u32::try_from(record.bytes().len()).unwrap_or(u32::MAX);
-                    let key = if by_key { record.key().into() } else { Arc::clone(&no_key) };
-                    items.push(Item { offset, key, len });
+                    if by_key || is_fair {
+                        let own = if by_key { record.key() } else { record.fairness_key() };
+                        if own != &*key {
+                            key = own.into();
+                        }
+                    }
+                    let task = self.task(&record);
+                    reorders |= task.as_ref().is_some_and(|task| task.reorders);
+                    items.push(Item { offset, key: Arc::clone(&key), len, task });
                     bodies.push((offset, record));
                 }
                 // The checksum held, so this is a record of a version we do not know.
@@ -320,6 +366,11 @@ impl ReliableSubscription {
                     return None;
                 }
             }
+        }
+        if reorders && !self.reorders {
+            // It has not passed the entrance of this topic: it was replayed, or the topic is a branch.
+            turn.signals.set_reorders();
+            self.follow_queue(turn);
         }
         self.bodies.extend(bodies);
         Some((items, batch.next))
@@ -376,6 +427,9 @@ impl ReliableSubscription {
     pub(super) fn seek(&mut self, turn: &mut Turn<'_>, to: Offset) -> Offset {
         let old = self.engine.progress().cursor();
         self.step(turn, Event::Seek { to });
+        // What was cancelled stays so.
+        let cancelled = std::mem::take(&mut self.cancelled);
+        self.cancel(turn, &cancelled, |_, _| ());
         // Offsets without messages are no backlog, on whichever side of them it was before.
         self.tell_gaps(turn, to);
         self.traced.end_all("seek");
@@ -391,19 +445,22 @@ impl ReliableSubscription {
     pub(super) fn next_deadline(&self) -> Option<Tick> {
         let watch = self.watch.next_deadline(self.engine.overdue_at());
         let own = self.engine.next_deadline().into_iter().chain(watch);
-        own.chain(self.absent.values().copied()).min()
+        own.chain(self.stranded.as_ref().map(|it| it.0)).chain(self.absent.values().copied()).min()
     }
 
     /// Looks whether it stands still without a reason that anybody could remove; tells if so.
     pub(super) fn watch(&mut self, turn: &Turn<'_>) {
+        self.note_stranded(turn.now);
         let Some(alarm) = self.watch.look(turn.now, self.engine.stall(turn.now)) else { return };
         let stats = self.engine.stats(turn.now);
         self.metrics.stalled();
         tracing::error!(topic = %turn.topic.name, subscription = %self.name, ?stats, for_ms = alarm.for_ms, "{alarm}");
     }
 
-    pub(super) fn on_deadline(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn on_deadline(&mut self, turn: &mut Turn<'_>, wall: WallMs) {
         let now = turn.now;
+        self.engine.set_clock(now, wall);
+        self.move_stranded(turn);
         let gone: Vec<ConsumerId> =
             self.absent.extract_if(|_, at| *at <= now).map(|(id, _)| id).collect();
         for consumer in gone {
@@ -508,20 +565,29 @@ impl ReliableSubscription {
         answer
     }
 
+    /// The same for events between which nothing is to be delivered.
+    fn step_all(&mut self, turn: &mut Turn<'_>, events: impl IntoIterator<Item = Event>) {
+        let mut effects = std::mem::take(&mut self.effects);
+        self.engine.step_all(turn.now, events, drop, &mut effects);
+        self.perform_all(turn, effects);
+    }
+
     fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<Effect>) {
         let mut wall = None;
         for effect in effects.drain(..) {
             self.perform(turn, effect, &mut wall);
         }
         self.effects = effects;
-        self.push_filled();
+        self.push_filled(turn);
     }
 
     /// Sends off what was put aside for each consumer, together.
-    fn push_filled(&mut self) {
+    fn push_filled(&mut self, turn: &mut Turn<'_>) {
         for consumer in self.filled.drain(..) {
-            let queue = self.streams.get_mut(&consumer);
-            let (count, bytes) = queue.map_or((0, 0), ConsumerQueue::push_filled);
+            let Some(queue) = self.streams.get_mut(&consumer) else { continue };
+            let granted = queue.hold_back(|offset| Some(self.engine.lease(offset)?.epoch));
+            turn.waiting.extend(granted.map(Waiting::Granted));
+            let (count, bytes) = queue.push_filled();
             self.metrics.delivered(count, bytes);
         }
     }
@@ -540,9 +606,15 @@ impl ReliableSubscription {
             }
             Effect::Void { consumer, ticket } => {
                 // It may be one of those put aside.
-                self.push_filled();
+                self.push_filled(turn);
                 if let Some(queue) = self.streams.get(&consumer) {
                     queue.void(ticket);
+                }
+            }
+            Effect::Revoke { offset, attempt } => {
+                self.traced.end(offset, "revoked");
+                if let Some(queue) = self.streams.get(&attempt.consumer) {
+                    queue.revoke(offset, attempt);
                 }
             }
             Effect::Release { offset } | Effect::Evict { offset } => {
@@ -584,7 +656,10 @@ impl ReliableSubscription {
             return;
         };
         self.traced.begin(&turn.topic.name, &self.name, (offset, attempt), body);
-        if queue.fill(ticket, Delivered { offset, attempt, record: body.clone() }) {
+        let saved = self.engine.progress().tasks().saved.get(&offset);
+        let record = saved
+            .map_or_else(|| body.clone(), |it| tasks::with_saved(turn.topic, offset, body, it));
+        if queue.fill(ticket, Delivered { offset, attempt, record }) {
             self.filled.push(consumer);
         }
     }

@@ -248,7 +248,7 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     let consumer = |name: &str| ConsumerId::derive(handle.identity().id, SUBSCRIPTION, name);
     let first = consumer("c");
     let mut stream = handle
-        .open(first, Wire::Native { in_flight_max: None })
+        .open(first, Wire::Native { in_flight_max: None, concurrency: None })
         .await
         .expect("attached before")
         .reader;
@@ -291,7 +291,7 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     stream.close();
     fixture.until("all are given back", |known| known.in_flight == 0).await;
     let mut stream = handle
-        .open(first, Wire::Native { in_flight_max: None })
+        .open(first, Wire::Native { in_flight_max: None, concurrency: None })
         .await
         .expect("attached before")
         .reader;
@@ -300,7 +300,7 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     drop(stream);
     fixture.until("all are given back", |known| known.in_flight == 0).await;
     let mut stream = handle
-        .open(first, Wire::Native { in_flight_max: None })
+        .open(first, Wire::Native { in_flight_max: None, concurrency: None })
         .await
         .expect("attached before")
         .reader;
@@ -354,6 +354,7 @@ async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
             signals: &signals,
             completions: &completions,
             steps: &mut steps,
+            waiting: &mut Vec::new(),
             letters: &mut letters,
         };
         act(&mut known, turn);

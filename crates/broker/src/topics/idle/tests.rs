@@ -57,7 +57,11 @@ impl House {
         };
         let attached = attach(&self.context, &topic(name), wish, Some(Offset(0))).await;
         let id = attached.expect("attached").1;
-        handle.open(id, Wire::Native { in_flight_max: None }).await.expect("open").reader
+        handle
+            .open(id, Wire::Native { in_flight_max: None, concurrency: None })
+            .await
+            .expect("open")
+            .reader
     }
 
     fn is_loaded(&self, name: &str) -> bool {

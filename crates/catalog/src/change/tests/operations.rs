@@ -196,6 +196,7 @@ pub(super) fn samples() -> Vec<Change> {
         dead_letter_topic: Some(topic("/agents/failed")),
         limits: limits(Limit::MaxPublishRate, 500),
         labels: [("team".to_owned(), "agents".to_owned())].into(),
+        ..TopicOverrides::default()
     };
     let rate = limits(Limit::MaxProducersPerTopic, 3);
     vec![

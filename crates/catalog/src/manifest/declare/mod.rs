@@ -6,6 +6,7 @@ mod load_manager;
 mod official;
 mod parser;
 mod security;
+mod tasks;
 mod topic;
 mod words;
 

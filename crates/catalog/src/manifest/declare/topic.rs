@@ -4,7 +4,6 @@ use super::official;
 use super::parser::{Keys, Parser};
 use super::words::{boolean, number, one_of, topic_name};
 use crate::manifest::node::{Node, NodeValue};
-use crate::manifest::quantity::{duration_ms, size};
 use crate::{Fields, ObjectKey};
 use danube_core::fault::Fault;
 use danube_core::intent::{Delivery, Intent, Persistence, WalSyncMode};
@@ -12,10 +11,11 @@ use danube_core::name::{SubscriptionName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::policy::SubscriptionType;
 use danube_core::position::Position;
+use danube_core::quantity::{duration_ms, size};
 use danube_core::schema::{SubjectName, ValidationPolicy};
 
 /// Keys that topics and templates have in common.
-const SETTINGS: [&str; 9] = [
+const SETTINGS: [&str; 10] = [
     "intent",
     "delivery",
     "schema",
@@ -25,11 +25,12 @@ const SETTINGS: [&str; 9] = [
     "persistence",
     "dlq",
     "labels",
+    "queue",
 ];
 
 impl<'a> Parser<'a> {
     pub(super) fn topic(&mut self, node: &'a Node) {
-        let own = ["name", "partitions", "subscriptions"];
+        let own = ["name", "partitions", "subscriptions", "schedules"];
         let keys = [&SETTINGS[..], &own, &official::TOPIC].concat();
         let Some(mut keys) = self.keys(node, "topic", &keys) else { return };
         let Some(name) = self.name(&keys, "name", topic_name) else { return };
@@ -40,6 +41,7 @@ impl<'a> Parser<'a> {
             count => Ok(count),
         });
         self.put(&mut fields, "partitions", Some(partitions.unwrap_or(0)));
+        self.schedules(&keys, &mut fields);
         let subscriptions = self.list(&keys, "subscriptions");
         let declared = self.declare(ObjectKey::Topic(name.clone()), &node.at, fields);
         declared.makes_dead_letters = makes_dead_letters;
@@ -88,6 +90,7 @@ impl<'a> Parser<'a> {
         self.retention(keys, &mut fields);
         self.topic_schema(keys, &mut fields);
         self.labels(keys, &mut fields);
+        self.queue(keys, &mut fields);
         let makes_dead_letters = self.dead_letters(keys, &mut fields);
         (fields, makes_dead_letters)
     }

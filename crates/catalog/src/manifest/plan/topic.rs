@@ -11,7 +11,9 @@ use danube_core::fault::Fault;
 use danube_core::intent::{Delivery, Intent, Persistence, WalSyncMode};
 use danube_core::name::TopicName;
 use danube_core::schema::SubjectName;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 pub(super) fn work(
     catalog: &Catalog,
@@ -145,9 +147,6 @@ pub(super) fn overrides(fields: &Fields) -> Result<TopicOverrides, Fault> {
     let word = |field: &str| text(fields.get(field));
     let number = |field: &str| fields.get(field).and_then(Value::as_u64);
     let limit = |limit: Limit| Some((limit, as_u32(fields.get(&policy(limit.as_str()))?)?));
-    let label = |(field, value): (&String, &Value)| {
-        Some((field.strip_prefix("labels.")?.to_owned(), value.as_str()?.to_owned()))
-    };
     Ok(TopicOverrides {
         wal_sync_mode: word("wal_sync").map(WalSyncMode::parse).transpose()?,
         persistence: word("persistence").map(Persistence::parse).transpose()?,
@@ -155,8 +154,18 @@ pub(super) fn overrides(fields: &Fields) -> Result<TopicOverrides, Fault> {
         retention_bytes: number("retention.bytes"),
         dead_letter_topic: word("dlq.topic").map(TopicName::parse).transpose()?,
         limits: LIMITS.into_iter().filter_map(limit).collect(),
-        labels: fields.iter().filter_map(label).collect(),
+        labels: group(fields, "labels."),
+        queue: group(fields, "queue."),
+        schedules: group(fields, "schedules."),
     })
+}
+
+/// The fields that begin with `prefix`, by the rest of their names.
+fn group<T: DeserializeOwned>(fields: &Fields, prefix: &str) -> BTreeMap<String, T> {
+    let member = |(field, value): (&String, &Value)| {
+        Some((field.strip_prefix(prefix)?.to_owned(), T::deserialize(value).ok()?))
+    };
+    fields.iter().filter_map(member).collect()
 }
 
 fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> Result<(), Fault> {
@@ -182,7 +191,9 @@ fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> 
             clear.push(setting.to_owned());
         }
     }
-    let gone = changes.filter(|change| change.new.is_none() && change.field.starts_with("labels."));
+    let is_member =
+        |field: &str| ["labels.", "queue.", "schedules."].iter().any(|it| field.starts_with(it));
+    let gone = changes.filter(|change| change.new.is_none() && is_member(&change.field));
     clear.extend(gone.map(|change| change.field.clone()));
     if !set.is_empty() || !clear.is_empty() {
         work.changes.push(ConfigureTopic { topic: name.clone(), set, clear }.into());

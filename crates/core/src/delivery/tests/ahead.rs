@@ -64,7 +64,12 @@ impl Desk {
                 Effect::Fetch { from, max } => {
                     let offsets = from.0..from.0 + u64::from(max);
                     let next = Offset(offsets.end);
-                    let item = |offset| Item { offset: Offset(offset), key: "k".into(), len: 1 };
+                    let item = |offset| Item {
+                        offset: Offset(offset),
+                        key: "k".into(),
+                        len: 1,
+                        task: None,
+                    };
                     self.tell(Event::Fetched { items: offsets.map(item).collect(), next });
                 }
                 Effect::Deliver { consumer, offset, attempt, .. } => {

@@ -84,7 +84,7 @@ impl<K: Fn(u64) -> &'static str> Driver<K> {
         let next = (from.0 + u64::from(max)).min(self.total);
         let item = |offset| {
             let key = Arc::from((self.key)(offset));
-            Item { offset: Offset(offset), key, len: 100 }
+            Item { offset: Offset(offset), key, len: 100, task: None }
         };
         let items = (from.0..next).map(item).collect();
         self.bodies.extend(from.0..next);

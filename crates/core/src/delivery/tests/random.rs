@@ -316,7 +316,7 @@ impl World {
         (from..end.min(self.tail().0))
             .filter_map(|offset| {
                 let key = self.log[offset as usize].clone()?;
-                Some(Item { offset: Offset(offset), key, len: 100 })
+                Some(Item { offset: Offset(offset), key, len: 100, task: None })
             })
             .collect()
     }
@@ -483,6 +483,7 @@ impl World {
 
     fn perform(&mut self, effect: Effect) {
         match effect {
+            Effect::Revoke { .. } => panic!("nothing is cancelled here"),
             Effect::Fetch { from, max } => {
                 assert!(max > 0 && from < self.tail());
                 assert_eq!(self.fetch.replace((from, max)), None, "one fetch at a time");
@@ -550,6 +551,7 @@ impl World {
 
     fn record(&mut self, step: Step) {
         match &step {
+            Step::Task(step) => panic!("there are no tasks here: {step:?}"),
             Step::Finished { first, end } => {
                 for offset in first.0..end.0 {
                     self.evicted.remove(&Offset(offset));
@@ -605,6 +607,10 @@ impl World {
         let has_room = |c: &ConsumerId| self.streams.get(c).is_some_and(|s| s.queue.len() < s.size);
         let why = engine.why(self.now);
         match &why {
+            Why::KeyLimited { .. }
+            | Why::NotDue { .. }
+            | Why::DeferredFull
+            | Why::Parked { .. } => panic!("there are no tasks here: {why}"),
             Why::Drained => assert_eq!(engine.stats(self.now).backlog, 0),
             Why::NoConsumer => assert!(self.streams.is_empty()),
             Why::ConsumersFull => match self.kind() {

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::script::config;
+use crate::task::{Task, attribute};
 use proptest::prelude::*;
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -
                         offset: Offset(offset),
                         key: Arc::from(format!("k{}", offset % keys)),
                         len: 100,
+                        task: None,
                     };
                     let items = (from.0..next.0).map(item).collect();
                     events.push(Event::Fetched { items, next });
@@ -83,9 +85,37 @@ fn consumers() -> impl Strategy<Value = ConsumerId> {
     prop_oneof![(0_u64..4).prop_map(ConsumerId), any::<u64>().prop_map(ConsumerId)]
 }
 
+fn tasks() -> impl Strategy<Value = Box<Task>> {
+    const LARGE: &str = "18446744073709551615";
+    let attributes = vec![
+        (attribute::ROOT, "r"),
+        (attribute::DELIVER_AT, "9000"),
+        (attribute::DELIVER_AT, LARGE),
+        (attribute::PRIORITY, "bulk"),
+        (attribute::COST, "4294967295"),
+        (attribute::WEIGHT, "4294967295"),
+        (attribute::CONCURRENCY, "1"),
+        (attribute::RATE, "1/18446744073709551615ms"),
+        (attribute::RATE, "4294967295/ms"),
+        (attribute::DEDUP_KEY, "d"),
+        (attribute::DEDUP_KEEP, "latest"),
+        (attribute::DEDUP_WINDOW, LARGE),
+    ];
+    prop::sample::subsequence(attributes, 0..6).prop_map(|attributes| {
+        let mut task = Box::<Task>::default();
+        attributes.iter().for_each(|(name, value)| task.read(name, value).expect("well formed"));
+        task
+    })
+}
+
 fn events() -> impl Strategy<Value = Event> {
     let item = || {
-        (offsets(), "[ab]?").prop_map(|(offset, key)| Item { offset, key: key.into(), len: 100 })
+        (offsets(), "[ab]?", prop::option::of(tasks())).prop_map(|(offset, key, task)| Item {
+            offset,
+            key: key.into(),
+            len: 100,
+            task,
+        })
     };
     let attempt = || {
         let attempt = (1_u32..4, consumers(), 0_u32..2);
@@ -122,6 +152,26 @@ fn events() -> impl Strategy<Value = Event> {
             .prop_map(|(offset, attempt, by_ms)| Event::Extended { offset, attempt, by_ms }),
         offsets().prop_map(|offset| Event::DeadLettered { offset }),
         offsets().prop_map(|offset| Event::DeadLetterFailed { offset, reason: "no".to_owned() }),
+        Just(Event::Reorders),
+        consumers().prop_map(|consumer| Event::Busy { consumer }),
+        (consumers(), number.clone())
+            .prop_map(|(consumer, concurrency)| Event::Works { consumer, concurrency }),
+        consumers().prop_map(|consumer| Event::Reclaimed { consumer }),
+        (offsets(), attempt(), any::<u64>()).prop_map(|(offset, attempt, by_ms)| Event::Reported {
+            offset,
+            attempt,
+            report: Box::new(Report { by_ms, ..Report::default() })
+        }),
+        (offsets(), attempt(), prop::sample::select(vec![None, Some(5), Some(u64::MAX)])).prop_map(
+            |(offset, attempt, timeout_ms)| Event::Parked {
+                offset,
+                attempt,
+                park: Box::new(Park { timeout_ms, ..Park::default() })
+            }
+        ),
+        offsets().prop_map(|offset| Event::Resumed { offset, answer: Arc::default() }),
+        prop::option::of(offsets())
+            .prop_map(|offset| Event::Cancelled { root: "r".into(), offset }),
         number.clone().prop_map(Event::RateChanged),
         number.prop_map(Event::WindowChanged),
         offsets().prop_map(|to| Event::Seek { to }),
@@ -138,7 +188,7 @@ proptest! {
         kind in prop::sample::select(vec!["exclusive", "failover", "shared", "keyshared"]),
         poison in prop::sample::select(vec!["block", "dlq", "drop"]),
         start in offsets(),
-        steps in prop::collection::vec((events(), 0_u64..5_000), 0..60),
+        steps in prop::collection::vec((events(), 0_u64..5_000), 0..90),
     ) {
         let setup = format!("{kind} 1,1000,100,1000,{poison} window=3 lookahead=5 delayed=2 bytes=250");
         let mut subscription = Subscription::new(config(&setup), Progress::at(start), Offset(0));
@@ -146,6 +196,7 @@ proptest! {
         let mut effects = Vec::new();
         for (event, pause_ms) in steps {
             now = now.after_ms(pause_ms);
+            subscription.set_clock(now, WallMs(now.0));
             subscription.step(now, event, &mut effects);
             let _ = (subscription.why(now), subscription.stats(now), subscription.stall(now));
             let _ = subscription.next_deadline();

@@ -161,7 +161,11 @@ impl Runner {
                 self.shown.extend(self.subscription.failing(self.now, 3).iter().map(failing))
             }
             "stats" => self.shown.push(stats(&self.subscription.stats(self.now))),
-            "progress" => self.shown.push(format!("{:?}", self.subscription.progress())),
+            "progress" => {
+                let no_tasks = format!(", tasks: {:?}", records::TaskRecords::default());
+                self.shown
+                    .push(format!("{:?}", self.subscription.progress()).replace(&no_tasks, ""));
+            }
             "hold" => self.is_holding = true,
             "forget" => self.log[num(rest[0]) as usize] = None,
             "sleep" => self.now = self.now.after_ms(num(rest[0])),
@@ -306,6 +310,7 @@ impl Runner {
                         format!("{what}:{offset}#{attempt}{}", because(&reason))
                     }
                     Step::Moved { cursor } => format!("moved:{cursor}"),
+                    Step::Task(step) => format!("{step:?}"),
                     // They follow from what is shown.
                     Step::Delivered { .. } | Step::Delayed { .. } if !self.shows_all => return,
                     Step::Delivered { offset, attempt } => format!("sent:{offset}#{attempt}"),
@@ -318,7 +323,7 @@ impl Runner {
             Effect::Note(Note::Unmatched(offset)) => format!("unmatched:{offset}"),
             Effect::Note(Note::Dropped(offset)) => format!("dropped:{offset}"),
             Effect::Note(Note::Gap { first, end }) => format!("gap:{first}..{end}"),
-            Effect::Note(_) | Effect::Release { .. } => return,
+            Effect::Note(_) | Effect::Release { .. } | Effect::Revoke { .. } => return,
         };
         let Tick(ms) = self.now;
         self.shown.push(match self.shows_time {
@@ -342,7 +347,7 @@ impl Runner {
         let end = Offset(from.0.saturating_add(u64::from(max)).min(self.log.len() as u64));
         let items = (from.0..end.0).filter_map(|offset| {
             let key = self.log[offset as usize].clone()?;
-            Some(Item { offset: Offset(offset), key, len: 100 })
+            Some(Item { offset: Offset(offset), key, len: 100, task: None })
         });
         (items.collect(), end)
     }
@@ -377,12 +382,14 @@ pub(super) fn config(setup: &str) -> Config {
     };
     let limit = |name: &str| option(&words, name).map_or(100, |n| num(n) as u32);
     let policy = policy(words.get(1).copied().unwrap_or("5,30000,1000,60000,block"));
+    let mut queue = QueuePolicy::default();
+    queue.lease_ms_max = option(&words, "lease=").map_or(queue.lease_ms_max, num);
+    queue.lease_total_ms_max = option(&words, "total=").map_or(queue.lease_total_ms_max, num);
     Config {
         lookahead_max: limit("lookahead="),
         delayed_max: option(&words, "delayed=").map_or(DELAYED_MAX, |n| num(n) as u32),
         body_bytes_max: option(&words, "bytes=").map_or(BODY_BYTES_MAX, num),
-        lease_ms_max: option(&words, "lease=").map_or(LEASE_MS_MAX, num),
-        lease_total_ms_max: option(&words, "total=").map_or(LEASE_TOTAL_MS_MAX, num),
+        queue: Arc::new(queue),
         ..Config::new(kind, policy, limit("window="))
     }
 }

@@ -4,6 +4,7 @@ mod failover;
 mod history;
 mod lab;
 mod operating;
+mod tasks;
 
 use crate::harness::{Node, Run, danube};
 use danube_sdk::Client;

@@ -1,6 +1,6 @@
 //! Durations and sizes as people write them.
 
-use danube_core::fault::Fault;
+use crate::fault::Fault;
 
 /// Milliseconds of `7d`, `12h`, `30m`, `45s`, `500ms`; `forever` is 0.
 ///

@@ -1,0 +1,59 @@
+//! Cancels a tree of tasks on a topic.
+
+use super::{Outcome, Stamp, TopicRef};
+use crate::Catalog;
+use danube_core::fault::Fault;
+use danube_core::task::KEY_LEN_MAX;
+use danube_core::{Retention, TopicName, WallMs};
+use serde::{Deserialize, Serialize};
+
+/// Every way this change can end.
+pub(super) const OUTCOMES: &[&str] =
+    &["cancelled", "cancelled before", "unknown topic: not_found", "no root: invalid"];
+
+/// Leaves a tombstone on a topic, or on all its partitions. It is kept as long as the topic keeps messages by their age, and
+/// goes when a later one comes after that.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CancelTree {
+    /// A topic, a topic partition, or a partitioned topic.
+    pub topic: TopicName,
+    /// The tree's name.
+    pub root: String,
+    /// Why, for people.
+    pub reason: String,
+}
+
+impl CancelTree {
+    /// Checks what can be checked before it is proposed.
+    ///
+    /// # Errors
+    /// `Invalid`, with the bounds.
+    pub fn check(&self) -> Result<(), Fault> {
+        if (1..=KEY_LEN_MAX).contains(&self.root.len()) {
+            return Ok(());
+        }
+        Err(Fault::invalid(format!(
+            "topic `{}`: the root to cancel has {} bytes; it must have 1 to {KEY_LEN_MAX}",
+            self.topic,
+            self.root.len()
+        )))
+    }
+
+    pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
+        self.check()?;
+        let mut topics = Vec::new();
+        for name in catalog.partitions(&self.topic) {
+            let topic = catalog.topic_mut(&name).expect("the catalog listed it");
+            let by_default = Retention::by_default(&name, topic.settings.as_ref()).time_ms;
+            let kept_ms = topic.overrides.retention_time_ms.or(by_default).filter(|ms| *ms > 0);
+            let kept_from = WallMs(kept_ms.map_or(0, |ms| stamp.at.0.saturating_sub(ms)));
+            topic.cancelled.add(&self.root, &self.reason, stamp.at, kept_from);
+            topics.push(TopicRef { id: topic.id, name });
+        }
+        if topics.is_empty() {
+            return Err(Fault::not_found(format!("topic `{}` does not exist", self.topic)));
+        }
+        Ok(Outcome::TopicConfigured { topics, created: Vec::new() })
+    }
+}

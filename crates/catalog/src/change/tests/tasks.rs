@@ -1,0 +1,51 @@
+//! Rows and samples of the changes for tasks.
+
+use super::*;
+use crate::{Schedule, Tombstones};
+
+const T: &str = "/default/t";
+
+fn cancel(root: &str) -> Change {
+    CancelTree { topic: topic(T), root: root.into(), reason: "its user left".into() }.into()
+}
+
+pub(super) fn rows() -> Vec<Row> {
+    vec![
+        ("cancelled", vec![queue(T).into()], cancel("run-7")),
+        ("cancelled before", vec![queue(T).into(), cancel("run-7")], cancel("run-7")),
+        ("unknown topic: not_found", vec![], cancel("run-7")),
+        ("no root: invalid", vec![queue(T).into()], cancel("")),
+        ("raised", vec![], UseTasks {}.into()),
+    ]
+}
+
+pub(super) fn samples() -> Vec<Change> {
+    let nightly =
+        Schedule { cron: Some("0 3 * * *".into()), message: "sweep".into(), ..Schedule::default() };
+    let set = TopicOverrides {
+        queue: [("rate_per_key".into(), "10/s".into())].into(),
+        schedules: [("nightly".into(), nightly)].into(),
+        ..TopicOverrides::default()
+    };
+    vec![
+        cancel("run-7"),
+        UseTasks {}.into(),
+        ConfigureTopic { topic: topic(T), set, clear: vec![] }.into(),
+    ]
+}
+
+#[test]
+fn a_tombstone_ends_with_the_retention_of_its_topic() {
+    let set = TopicOverrides { retention_time_ms: Some(100), ..TopicOverrides::default() };
+    let keep = ConfigureTopic { topic: topic(T), set, clear: vec![] };
+    let mut catalog = Catalog::default();
+    let changes = [queue(T).into(), keep.into(), cancel("a"), cancel("b"), cancel("c")];
+    for (change, at) in changes.into_iter().zip([0, 0, 10, 50, 150]) {
+        catalog.apply(&Command::new(change, WallMs(at))).expect("taken");
+    }
+    let cancelled = &catalog.topic(&topic(T)).expect("made").cancelled;
+    assert_eq!(["a", "b", "c"].map(|root| cancelled.get(root).is_some()), [false, true, true]);
+    let stored = serde_json::to_string(cancelled).expect("plain data");
+    expect_test::expect![[r#"[{"number":2,"root":"b","at":50,"reason":"its user left"},{"number":3,"root":"c","at":150,"reason":"its user left"}]"#]].assert_eq(&stored);
+    assert_eq!(&serde_json::from_str::<Tombstones>(&stored).expect("as stored"), cancelled);
+}

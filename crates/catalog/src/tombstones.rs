@@ -1,0 +1,94 @@
+//! The trees of tasks that were cancelled on a topic.
+//!
+//! They are in the catalog and not in the topic's log, because the end of a log may be lost with its machine.
+//!
+//! Law: numbers rise with each tombstone, so whoever has followed some need not look at them again.
+
+use crate::Map;
+use danube_core::ids::WallMs;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Tombstones of one topic; the oldest gives way.
+pub const TOMBSTONES_MAX: usize = 65_536;
+
+/// A tree was cancelled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Tombstone {
+    /// From 1 on.
+    pub number: u64,
+    /// The tree's name.
+    pub root: Arc<str>,
+    /// When.
+    pub at: WallMs,
+    /// Why, for people.
+    pub reason: String,
+}
+
+/// Those of one topic. Cheap to clone.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<Tombstone>", into = "Vec<Tombstone>")]
+pub struct Tombstones {
+    by_number: Map<u64, Tombstone>,
+    numbers: Map<Arc<str>, u64>,
+}
+
+impl Tombstones {
+    /// Whether nothing was ever cancelled.
+    pub fn is_empty(&self) -> bool {
+        self.by_number.is_empty()
+    }
+
+    /// That of a tree.
+    pub fn get(&self, root: &str) -> Option<&Tombstone> {
+        self.by_number.get(self.numbers.get(root)?)
+    }
+
+    /// Those that came after these were `before`.
+    pub fn since(&self, before: &Tombstones) -> impl Iterator<Item = &Tombstone> + use<'_> {
+        self.by_number.range(before.next_number()..).map(|(_, tombstone)| tombstone)
+    }
+
+    fn next_number(&self) -> u64 {
+        self.by_number.last().map_or(1, |(number, _)| number.saturating_add(1))
+    }
+
+    /// Adds one, unless it is there; those from before `kept_from` go.
+    pub(crate) fn add(&mut self, root: &str, reason: &str, at: WallMs, kept_from: WallMs) {
+        if self.numbers.contains_key(root) {
+            return;
+        }
+        self.insert(Tombstone {
+            number: self.next_number(),
+            root: root.into(),
+            at,
+            reason: reason.to_owned(),
+        });
+        while let Some((&number, oldest)) = self.by_number.first()
+            && (oldest.at < kept_from || self.by_number.size() > TOMBSTONES_MAX)
+        {
+            self.numbers.remove_mut(&oldest.root);
+            self.by_number.remove_mut(&number);
+        }
+    }
+
+    fn insert(&mut self, tombstone: Tombstone) {
+        self.numbers.insert_mut(Arc::clone(&tombstone.root), tombstone.number);
+        self.by_number.insert_mut(tombstone.number, tombstone);
+    }
+}
+
+impl From<Vec<Tombstone>> for Tombstones {
+    fn from(list: Vec<Tombstone>) -> Tombstones {
+        let mut all = Tombstones::default();
+        list.into_iter().for_each(|tombstone| all.insert(tombstone));
+        all
+    }
+}
+
+impl From<Tombstones> for Vec<Tombstone> {
+    fn from(all: Tombstones) -> Vec<Tombstone> {
+        all.by_number.values().cloned().collect()
+    }
+}

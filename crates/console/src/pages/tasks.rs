@@ -1,0 +1,131 @@
+//! Tasks: what runs, where, since when, how far, and what waits for what. All that are unfinished, or one tree.
+
+use crate::admin::{Answer, known};
+use crate::form::{self, button};
+use crate::layout::{Page, Tab};
+use crate::links::heads;
+use crate::model::{Task, Tasks};
+use crate::problem::Problem;
+use crate::request::{Request, topic_path, with_query};
+use crate::server::Shared;
+use crate::words::{Level, chip, moment, number};
+use danube_ops::tasks::{STATES, has_ended};
+use maud::{Markup, html};
+use serde_json::json;
+
+const HERE: &str = "/tasks";
+const TABS: [(&str, Option<&str>); 5] = [
+    ("All", None),
+    ("Running", Some("running")),
+    ("Parked", Some("parked")),
+    ("Waiting", Some("waiting")),
+    ("Delayed", Some("delayed")),
+];
+
+pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Problem> {
+    if let Some(root) = request.query("root") {
+        return tree(shared, root).await;
+    }
+    let state = request.query("state");
+    let Answer { data, line } =
+        shared.admin.read(("tasks", "list"), json!({"state": state})).await?;
+    let path = |state: Option<&str>| {
+        state.map_or(HERE.to_owned(), |it| with_query(HERE, &[("state", it)]))
+    };
+    Ok(Page {
+        title: "Tasks".to_owned(),
+        section: HERE,
+        tabs: TABS.map(|(name, of)| Tab { name, path: path(of), is_here: of == state }).into(),
+        live: Some(table(shared, &data, &path(state))),
+        lines: vec![line],
+        ..Page::default()
+    })
+}
+
+async fn tree(shared: &Shared, root: &str) -> Result<Page, Problem> {
+    let Answer::<Tasks> { data, line } =
+        shared.admin.read(("tasks", "tree"), json!({"root": root})).await?;
+    let here = with_query(HERE, &[("root", root)]);
+    let live = html! {
+        (table(shared, &data, &here))
+        @if data.states.keys().any(|state| !has_ended(state)) {
+            div.actions { (button(shared, known(("tasks", "cancel")), &[("root", root)], &here, "Cancel this tree …")) }
+        }
+    };
+    Ok(Page {
+        title: format!("Tree {root}"),
+        section: HERE,
+        trail: vec![("Tasks".to_owned(), HERE.to_owned())],
+        live: Some(live),
+        lines: vec![line],
+        ..Page::default()
+    })
+}
+
+fn table(shared: &Shared, found: &Tasks, here: &str) -> Markup {
+    let counts = STATES.iter().filter_map(|state| Some((*state, *found.states.get(*state)?)));
+    html! {
+        p { @for (state, count) in counts { (chip(level(state), &format!("{} {}", number(count), word(state)))) " " } }
+        @if found.tasks.is_empty() { p { "No such tasks at the moment. A task is a message of a topic with the intent task_queue." } }
+        @else {
+            table.cards {
+                (heads("Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "What to do"]))
+                tbody { @for task in &found.tasks { (row(shared, task, here)) } }
+            }
+        }
+        @for gap in &found.gaps { p.quiet { (gap.replace('`', "")) } }
+    }
+}
+
+fn row(shared: &Shared, task: &Task, here: &str) -> Markup {
+    let (topic, offset) = task.id.rsplit_once('@').unwrap_or_default();
+    let tree = with_query(HERE, &[("root", task.root.as_ref().unwrap_or(&task.id))]);
+    let this = [
+        ("task", task.id.as_str()),
+        ("subscription", task.subscription.as_deref().unwrap_or_default()),
+    ];
+    html! {
+        tr {
+            th scope="row" {
+                @if task.depth > 0 { ("\u{2003}".repeat(task.depth - 1)) "↳\u{a0}" }
+                a href=(topic_path(topic, &["messages", offset])) { (task.id) }
+                @if let Some(subscription) = &task.subscription { span.under { (subscription) } }
+            }
+            td.chips data-label="State" {
+                (chip(level(&task.state), &word(&task.state)))
+                @if let Some(detail) = &task.detail { span.under { (detail) } }
+                @if let (Some(until), None) = (task.until, &task.worker) { span.under { "until " (moment(until)) } }
+            }
+            td.none[task.worker.is_none()] data-label="Worker" {
+                (task.worker.as_deref().unwrap_or("—"))
+                @if task.attempts > 1 { span.under { "attempt " (task.attempts) } }
+            }
+            td.word.none[task.since.is_none()] data-label="Since" { (task.since.map_or(html! { "—" }, moment)) }
+            td.none[task.reported.is_none()] data-label="Progress" {
+                @if let Some(at) = task.reported { (task.status.as_deref().unwrap_or("checkpoint")) span.under { (moment(at)) } }
+                @else { "—" }
+            }
+            td.doing data-label="What to do" {
+                @if tree != here { a.action href=(tree) { "Tree" } }
+                @if !has_ended(&task.state) {
+                    @if task.state == "parked" { (form::link(known(("tasks", "resume")), &this, here, "Resume …")) }
+                    @else if task.subscription.is_some() { (form::link(known(("tasks", "park")), &this, here, "Park …")) }
+                    (button(shared, known(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …"))
+                }
+            }
+        }
+    }
+}
+
+fn word(state: &str) -> String {
+    state.replace('_', "-")
+}
+
+fn level(state: &str) -> Level {
+    match state {
+        "running" | "done" => Level::Good,
+        "parked" | "retrying" => Level::Warn,
+        "blocked" | "dead_lettered" | "dropped" => Level::Bad,
+        _ => Level::Calm,
+    }
+}

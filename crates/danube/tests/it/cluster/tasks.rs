@@ -1,0 +1,55 @@
+//! Tasks whose topic goes from broker to broker.
+
+use super::Cluster;
+use crate::tasks::{JOBS, Puppet};
+use crate::wire::within;
+use danube_sdk::{NewMessage, Outcome, Schedule};
+use std::time::Duration;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g1_g3_g8_a_lease_a_tombstone_and_a_schedule_outlive_three_owners_and_a_move() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
+    let client = cluster.client(0);
+    let mut first = Puppet::start(&client, JOBS).await;
+    client.submit(JOBS, NewMessage::new("long")).await.expect("stored");
+    let (long, end) = first.next().await;
+    let mut second = Puppet::start(&client, JOBS).await;
+    client.cancel_task_tree(JOBS, "run", None).await.expect("cancelled");
+    let each_second = Schedule::every(Duration::from_secs(1));
+    client.schedule(JOBS, "tick", each_second, NewMessage::new("tick")).await.expect("set");
+    let mut fired = Vec::new();
+    for is_killed in [true, true, false, true] {
+        let owner = cluster.owner(JOBS);
+        if is_killed {
+            cluster.nodes[owner].kill();
+            cluster.avoid(owner);
+            cluster.until_away(owner);
+            cluster.nodes[owner].restart();
+        } else {
+            cluster.ok(&format!("topics unload {JOBS}"));
+        }
+        cluster.until_healthy();
+        within("a report", long.progress("goes on", Some(vec![1])))
+            .await
+            .expect("it is still held");
+        let skipped =
+            client.submit(JOBS, NewMessage::new("cancelled").root("run")).await.expect("stored");
+        loop {
+            let tick = second.end(Outcome::Done).await;
+            assert_eq!(tick.payload(), "tick");
+            fired.push(tick.attribute("x-danube-scheduled-for-ms").expect("a firing").to_owned());
+            if tick.offset() > skipped.offset() {
+                break;
+            }
+        }
+    }
+    assert!(fired.is_sorted_by(|a, b| a < b), "{fired:?}");
+    client.unschedule(JOBS, "tick").await.expect("removed");
+    assert!(first.started.is_empty());
+    end.send(Outcome::Done).expect("it runs");
+    cluster.until("it is done", |it| {
+        it.json(&format!("tasks get {}", long.id()))["tasks"][0]["state"] == "done"
+    });
+}

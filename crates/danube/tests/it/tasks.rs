@@ -1,0 +1,132 @@
+//! Workers and requests of the client library against the real broker. What the broker does for tasks is tried in `python/tests`.
+
+use crate::harness::{Node, danube_ok};
+use crate::wire::within;
+use danube_sdk::{Client, Error, Keep, NewMessage, Outcome, Park, Priority, Task, Worker};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+pub const JOBS: &str = "/default/jobs";
+const NEVER: Duration = Duration::from_secs(60);
+
+/// A worker whose tasks end as the test says; one whose [`End`] is dropped panics.
+pub struct Puppet {
+    pub worker: Worker,
+    pub started: mpsc::Receiver<(Task, End)>,
+}
+
+type End = oneshot::Sender<Outcome>;
+
+impl Puppet {
+    pub async fn start(client: &Client, topic: &str) -> Puppet {
+        let (start, started) = mpsc::channel(1);
+        let worker = client.worker(topic, "workers").start(move |task| {
+            let (start, (end, ended)) = (start.clone(), oneshot::channel());
+            async move {
+                start.send((task, end)).await?;
+                Ok(ended.await.expect("the test wants a panic"))
+            }
+        });
+        Puppet { worker: worker.await.expect("starts"), started }
+    }
+
+    pub async fn next(&mut self) -> (Task, End) {
+        within("a task", self.started.recv()).await.expect("it works")
+    }
+
+    /// The next task, which ends so.
+    pub async fn end(&mut self, outcome: Outcome) -> Task {
+        let (task, end) = self.next().await;
+        end.send(outcome).expect("it runs");
+        task
+    }
+}
+
+async fn start() -> (Node, Client) {
+    let node = Node::start();
+    let client = Client::connect(&node.addresses().broker).await.expect("connects");
+    (node, client)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_is_parked_through_a_crash_given_back_and_cancelled_with_its_child() {
+    let (mut node, client) = start().await;
+    let id = client.submit(JOBS, NewMessage::new("plan")).await.expect("stored").to_string();
+    let mut puppet = Puppet::start(&client, JOBS).await;
+    let (task, end) = puppet.next().await;
+    task.progress("half", Some(b"page 7".into())).await.expect("kept");
+    assert!(matches!(task.progress("", Some(vec![0; 65_537])).await, Err(Error::Refused { .. })));
+    node.kill();
+    end.send(Outcome::Park(Park::new("may I?"))).expect("it runs");
+    node.restart();
+    within("the end of the lease", task.cancelled()).await;
+    client.resume(&id, "yes").await.expect("it is parked");
+    let _running = puppet.next().await;
+    puppet.worker.close(Duration::ZERO).await;
+
+    let mut puppet = Puppet::start(&client, JOBS).await;
+    let (task, mut end) = puppet.next().await;
+    assert_eq!(
+        (task.attempt(), task.checkpoint(), task.answer()),
+        (1, Some(b"page 7".into()), Some(b"yes".into()))
+    );
+    task.submit(JOBS, NewMessage::new("child")).await.expect("stored");
+    assert_eq!(client.cancel_task_tree(JOBS, &id, None).await, Ok(1));
+    within("the end of the function", end.closed()).await;
+    client.submit(JOBS, NewMessage::new("other")).await.expect("stored");
+    assert_eq!(puppet.end(Outcome::Done).await.payload(), "other");
+    danube_ok(&["ctl", "--endpoint", &node.addresses().broker, "topics", "delete", JOBS, "--yes"]);
+    assert!(within("its end", puppet.worker.ended()).await.to_string().contains("was deleted"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_broker_understands_every_option() {
+    let (_node, client) = start().await;
+    let limited = |text| {
+        NewMessage::new(text).fairness_key("k").weight(2).concurrency(1).rate(9, 60 * NEVER).cost(9)
+    };
+    let same = |text| {
+        NewMessage::new(text)
+            .dedup("d", Keep::Latest)
+            .dedup_window(NEVER)
+            .priority(Priority::Urgent)
+    };
+    let last = NewMessage::new("last").priority(Priority::Bulk);
+    for message in [
+        NewMessage::new("later").delay(NEVER),
+        last,
+        limited("a"),
+        limited("b"),
+        same("old"),
+        same("new"),
+    ] {
+        client.submit(JOBS, message).await.expect("stored");
+    }
+    let mut puppet = Puppet::start(&client, JOBS).await;
+    for text in ["new", "a", "last"] {
+        assert_eq!(puppet.end(Outcome::Done).await.payload(), text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_hears_the_reply_or_why_there_is_none() {
+    let (_node, client) = start().await;
+    let ask = || client.request_reply(JOBS, "/default/replies", "?", None, NEVER);
+    assert!(matches!(ask().await, Err(Error::NoResponder { .. })));
+    let mut puppet = Puppet::start(&client, JOBS).await;
+    let (reply, _) = tokio::join!(ask(), puppet.end(Outcome::Reply("!".into())));
+    assert_eq!(reply.expect("answered").payload(), "!");
+    let (reply, ()) = tokio::join!(ask(), async { drop(puppet.next().await) });
+    assert_eq!(
+        reply.expect_err("a panic").to_string(),
+        "request `/default/jobs@1` failed: the worker panicked"
+    );
+    puppet.worker.close(NEVER).await;
+    let dying = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
+    let lets_it_run_out =
+        async { dying.extend(&dying.next().await?, Duration::from_millis(1)).await };
+    assert!(matches!(
+        tokio::join!(ask(), lets_it_run_out),
+        (Err(Error::ResponderLost { .. }), Ok(_))
+    ));
+}

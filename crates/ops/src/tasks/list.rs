@@ -1,0 +1,37 @@
+//! `tasks list`.
+
+use super::{Tasks, Within, find};
+use crate::error::OpError;
+use crate::operation::{Operation, Spec};
+use crate::session::Session;
+use crate::words;
+use danube_catalog::access::{self, Effect};
+use danube_wire::proto::task::ListTasksRequest;
+
+/// Print unfinished tasks: who runs them and how far they are, or what they wait for
+#[derive(Debug, clap::Args)]
+pub struct List {
+    #[command(flatten)]
+    within: Within,
+    /// Only those in this state
+    #[arg(long, value_name = "STATE", value_parser = words::task_state())]
+    state: Option<String>,
+    /// How many at most
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+}
+
+impl Operation for List {
+    type Output = Tasks;
+    const SPEC: Spec = Spec {
+        path: ("tasks", "list"),
+        access: access::of("/danube.task.v1.Tasks/ListTasks"),
+        effect: Effect::Read,
+        example: "--topic /default/agent-jobs --state running",
+    };
+
+    async fn run(self, session: &Session) -> Result<Tasks, OpError> {
+        let (state, limit) = (self.state.unwrap_or_default(), self.limit);
+        Ok(find(session, ListTasksRequest { state, limit, ..self.within.request()? }).await?.into())
+    }
+}

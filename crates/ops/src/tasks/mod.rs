@@ -1,0 +1,210 @@
+//! Operations on tasks and schedules: one file per verb.
+
+mod cancel;
+mod get;
+mod list;
+mod park;
+mod resume;
+mod schedule;
+mod schedules;
+mod tree;
+mod unschedule;
+
+pub use cancel::Cancel;
+pub use danube_core::task::{STATES, has_ended};
+pub use get::Get;
+pub use list::List;
+pub use park::Park;
+pub use resume::Resume;
+pub use schedule::Schedule;
+pub use schedules::Schedules;
+pub use tree::Tree;
+pub use unschedule::Unschedule;
+
+use crate::args::topic_name;
+use crate::channel::{self, call};
+use crate::error::OpError;
+use crate::operation::Output;
+use crate::session::Session;
+use crate::view::{Table, one_line, time};
+use danube_core::task::TaskId;
+use danube_wire::proto::task::{self as wire, ListTasksRequest, ListTasksResponse};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// The task a verb is about.
+#[derive(Debug, clap::Args)]
+struct TaskArg {
+    /// The task: its topic and its offset, such as /default/jobs@17
+    #[arg(value_name = "TASK")]
+    task: String,
+}
+
+impl TaskArg {
+    fn id(&self) -> Result<TaskId, OpError> {
+        let whole = match self.task.rsplit_once('@') {
+            Some((topic, offset)) => format!("{}@{offset}", topic_name(topic)?),
+            None => self.task.clone(),
+        };
+        Ok(whole.parse()?)
+    }
+}
+
+/// Where tasks are looked for.
+#[derive(Debug, clap::Args)]
+struct Within {
+    /// A topic, or a pattern such as /agents/** [default: all task queues]
+    #[arg(short, long, value_name = "TOPIC")]
+    topic: Option<String>,
+}
+
+impl Within {
+    fn request(&self) -> Result<ListTasksRequest, OpError> {
+        let topic = match self.topic.as_deref() {
+            Some(name) if !name.contains('*') => topic_name(name)?.to_string(),
+            pattern => pattern.unwrap_or_default().to_owned(),
+        };
+        Ok(ListTasksRequest { topic, ..ListTasksRequest::default() })
+    }
+}
+
+/// A task with one subscription. Times are milliseconds since 1970.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Task {
+    id: String,
+    subscription: Option<String>,
+    /// running, parked, blocked, retrying, waiting, delayed; dead_lettered, dropped, cancelled, duplicate, done.
+    state: String,
+    /// What it waits for, or why it has ended.
+    detail: Option<String>,
+    /// Who runs it.
+    worker: Option<String>,
+    /// Since when it is in this state.
+    since: Option<u64>,
+    /// When its lease or its wait ends.
+    until: Option<u64>,
+    attempts: u32,
+    /// What its worker said last.
+    status: Option<String>,
+    /// When that was.
+    reported: Option<u64>,
+    checkpoint_bytes: u32,
+    root: Option<String>,
+    parent: Option<String>,
+    /// Its fairness key, or else its routing key.
+    key: Option<String>,
+    priority: Option<String>,
+    published: Option<u64>,
+    /// In a tree: how many are above it.
+    depth: usize,
+}
+
+impl From<wire::Task> for Task {
+    fn from(task: wire::Task) -> Task {
+        let text = |text: String| Some(text).filter(|it| !it.is_empty());
+        let at = |ms: u64| Some(ms).filter(|ms| *ms > 0);
+        Task {
+            id: task.id,
+            subscription: text(task.subscription),
+            state: task.state,
+            detail: text(task.detail),
+            worker: text(task.worker),
+            since: at(task.since),
+            until: at(task.until),
+            attempts: task.attempts,
+            status: text(task.status),
+            reported: at(task.reported),
+            checkpoint_bytes: task.checkpoint_bytes,
+            root: text(task.root),
+            parent: text(task.parent),
+            key: text(task.key),
+            priority: text(task.priority),
+            published: at(task.published),
+            depth: 0,
+        }
+    }
+}
+
+/// Tasks, and how many there are.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Tasks {
+    tasks: Vec<Task>,
+    /// How many of those that were looked at are in which state.
+    states: BTreeMap<String, u64>,
+    /// What was not looked at.
+    gaps: Vec<String>,
+}
+
+impl From<ListTasksResponse> for Tasks {
+    fn from(found: ListTasksResponse) -> Tasks {
+        let tasks = found.tasks.into_iter().map(Task::from).collect();
+        Tasks { tasks, states: found.states.into_iter().collect(), gaps: found.gaps }
+    }
+}
+
+impl Output for Tasks {
+    fn text(&self) -> String {
+        let mut table = Table::new(&[
+            "TASK",
+            "STATE",
+            "SUBSCRIPTION",
+            "WORKER",
+            "ATTEMPTS",
+            "SINCE",
+            "PROGRESS",
+            "DETAIL",
+        ]);
+        let cell = |text: &Option<String>| text.as_deref().map_or_else(|| "-".to_owned(), one_line);
+        for task in &self.tasks {
+            let until = task
+                .until
+                .filter(|_| task.worker.is_none())
+                .map(|ms| format!("until {}", time(ms)));
+            table.row([
+                "  ".repeat(task.depth) + &task.id,
+                task.state.clone(),
+                cell(&task.subscription),
+                cell(&task.worker),
+                task.attempts.to_string(),
+                cell(&task.since.map(time)),
+                cell(&task.status),
+                task.detail
+                    .as_deref()
+                    .map(one_line)
+                    .into_iter()
+                    .chain(until)
+                    .collect::<Vec<_>>()
+                    .join("; "),
+            ]);
+        }
+        let counts =
+            STATES.iter().filter_map(|state| Some(format!("{} {state}", self.states.get(*state)?)));
+        let mut lines =
+            vec![if self.tasks.is_empty() { "no such tasks".to_owned() } else { table.render() }];
+        lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty()));
+        lines.extend(self.gaps.iter().cloned());
+        lines.join("\n")
+    }
+}
+
+/// A task that was parked or resumed.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Changed {
+    task: String,
+    /// parked or resumed.
+    change: &'static str,
+    /// With which it was.
+    subscriptions: Vec<String>,
+}
+
+impl Output for Changed {
+    fn text(&self) -> String {
+        format!("{} {} for {}", self.change, self.task, self.subscriptions.join(", "))
+    }
+}
+
+async fn find(session: &Session, request: ListTasksRequest) -> Result<ListTasksResponse, OpError> {
+    let found = call(session.tasks().await?.list_tasks(request)).await;
+    found.map_err(|status| channel::error("tasks cannot be listed", &status))
+}

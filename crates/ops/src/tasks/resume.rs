@@ -1,0 +1,45 @@
+//! `tasks resume`.
+
+use super::{Changed, TaskArg};
+use crate::channel::{self, call};
+use crate::error::OpError;
+use crate::operation::{Operation, Spec};
+use crate::session::Session;
+use danube_catalog::access::{self, Effect};
+use danube_wire::proto::task::ResumeTaskRequest;
+
+/// Have a parked task go on
+#[derive(Debug, clap::Args)]
+pub struct Resume {
+    #[command(flatten)]
+    task: TaskArg,
+    /// What its worker is told
+    #[arg(long, value_name = "TEXT")]
+    answer: Option<String>,
+    /// Only for this subscription
+    #[arg(short, long, value_name = "NAME")]
+    subscription: Option<String>,
+}
+
+impl Operation for Resume {
+    type Output = Changed;
+    const SPEC: Spec = Spec {
+        path: ("tasks", "resume"),
+        access: access::of("/danube.task.v1.Tasks/ResumeTask"),
+        effect: Effect::Write,
+        example: "/default/agent-jobs@0 --answer yes",
+    };
+
+    async fn run(self, session: &Session) -> Result<Changed, OpError> {
+        let task = self.task.id()?.to_string();
+        let request = ResumeTaskRequest {
+            task: task.clone(),
+            subscription: self.subscription.unwrap_or_default(),
+            answer: self.answer.unwrap_or_default().into(),
+        };
+        let answer = call(session.tasks().await?.resume_task(request)).await;
+        let answer =
+            answer.map_err(|status| channel::error("the task cannot be resumed", &status))?;
+        Ok(Changed { task, change: "resumed", subscriptions: answer.subscriptions })
+    }
+}

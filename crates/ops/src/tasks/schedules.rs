@@ -1,0 +1,66 @@
+//! `tasks schedules`.
+
+use crate::args::TopicArg;
+use crate::channel::{self, call};
+use crate::error::OpError;
+use crate::operation::{Operation, Output, Spec};
+use crate::session::Session;
+use crate::view::{Table, time};
+use danube_catalog::access::{self, Effect};
+use danube_wire::proto::task::{ListSchedulesRequest, ListedSchedule};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Print the schedules of a topic, and when each fires next
+#[derive(Debug, clap::Args)]
+pub struct Schedules {
+    #[command(flatten)]
+    topic: TopicArg,
+}
+
+impl Operation for Schedules {
+    type Output = Listed;
+    const SPEC: Spec = Spec {
+        path: ("tasks", "schedules"),
+        access: access::of("/danube.task.v1.Tasks/ListSchedules"),
+        effect: Effect::Read,
+        example: "/default/agent-jobs",
+    };
+
+    async fn run(self, session: &Session) -> Result<Listed, OpError> {
+        let request = ListSchedulesRequest { topic: self.topic.name()?.to_string() };
+        let answer = call(session.tasks().await?.list_schedules(request)).await;
+        let answer =
+            answer.map_err(|status| channel::error("schedules cannot be listed", &status))?;
+        let one = |ListedSchedule { name, when, next }| One { name, when, next };
+        Ok(Listed { schedules: answer.schedules.into_iter().map(one).collect() })
+    }
+}
+
+/// The schedules of a topic.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Listed {
+    schedules: Vec<One>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct One {
+    name: String,
+    when: String,
+    /// In milliseconds since 1970; 0 is never.
+    next: u64,
+}
+
+impl Output for Listed {
+    fn text(&self) -> String {
+        let mut table = Table::new(&["NAME", "WHEN", "NEXT"]);
+        for One { name, when, next } in &self.schedules {
+            table.row([
+                name.clone(),
+                when.clone(),
+                if *next > 0 { time(*next) } else { "never".into() },
+            ]);
+        }
+        if self.schedules.is_empty() { "no schedules".to_owned() } else { table.render() }
+    }
+}

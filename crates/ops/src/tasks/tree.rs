@@ -1,0 +1,74 @@
+//! `tasks tree`.
+
+use super::{Task, Tasks, Within, find};
+use crate::error::OpError;
+use crate::operation::{Operation, Spec};
+use crate::session::Session;
+use clap::builder::NonEmptyStringValueParser;
+use danube_catalog::access::{self, Effect};
+use danube_wire::proto::task::ListTasksRequest;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Print the tasks of a tree across topics, each below its parent
+#[derive(Debug, clap::Args)]
+pub struct Tree {
+    /// The tree: what its messages have as x-danube-root-msg-id, or a task such as /default/jobs@17
+    #[arg(value_name = "ROOT", value_parser = NonEmptyStringValueParser::new())]
+    root: String,
+    #[command(flatten)]
+    within: Within,
+}
+
+impl Operation for Tree {
+    type Output = Tasks;
+    const SPEC: Spec = Spec {
+        path: ("tasks", "tree"),
+        access: access::of("/danube.task.v1.Tasks/ListTasks"),
+        effect: Effect::Read,
+        example: "run-7",
+    };
+
+    async fn run(self, session: &Session) -> Result<Tasks, OpError> {
+        let request =
+            ListTasksRequest { root: self.root, limit: u32::MAX, ..self.within.request()? };
+        let found = Tasks::from(find(session, request).await?);
+        Ok(Tasks { tasks: below_parents(found.tasks), ..found })
+    }
+}
+
+/// Parents are free text: one that is not there, or a circle of them, loses no task.
+fn below_parents(mut tasks: Vec<Task>) -> Vec<Task> {
+    tasks.sort_by_key(|task| (task.published, task.id.len(), task.id.clone()));
+    let ids: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();
+    let mut children: BTreeMap<Option<String>, Vec<Task>> = BTreeMap::new();
+    for task in tasks.into_iter().rev() {
+        children.entry(task.parent.clone().filter(|it| ids.contains(it))).or_default().push(task);
+    }
+    let mut ordered = Vec::new();
+    while let Some((_, mut stack)) = children.pop_first() {
+        while let Some(task) = stack.pop() {
+            let own = children.remove(&Some(task.id.clone())).unwrap_or_default();
+            stack.extend(own.into_iter().map(|child| Task { depth: task.depth + 1, ..child }));
+            ordered.push(task);
+        }
+    }
+    ordered
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_wire::proto::task as wire;
+
+    #[test]
+    fn children_stand_below_their_parents_and_a_circle_is_shown_too() {
+        let told =
+            [("a", ""), ("b", "a"), ("c", "a"), ("d", "b"), ("e", "gone"), ("x", "y"), ("y", "x")];
+        let tasks = told.map(|(id, parent)| {
+            wire::Task { id: id.into(), parent: parent.into(), ..Default::default() }.into()
+        });
+        let shown: Vec<_> =
+            below_parents(tasks.into()).iter().map(|it| format!("{}{}", it.id, it.depth)).collect();
+        assert_eq!(shown.join(" "), "a0 b1 d2 c1 e0 y0 x1");
+    }
+}

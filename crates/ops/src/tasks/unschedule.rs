@@ -1,0 +1,32 @@
+//! `tasks unschedule`.
+
+use super::schedule::{Scheduled, set};
+use crate::args::TopicArg;
+use crate::error::OpError;
+use crate::operation::{Operation, Spec};
+use crate::session::Session;
+use danube_catalog::access::{self, Effect};
+
+/// Remove a schedule; what it has published stays
+#[derive(Debug, clap::Args)]
+pub struct Unschedule {
+    #[command(flatten)]
+    topic: TopicArg,
+    /// The name of the schedule
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+impl Operation for Unschedule {
+    type Output = Scheduled;
+    const SPEC: Spec = Spec {
+        path: ("tasks", "unschedule"),
+        access: access::of("/danube.task.v1.Tasks/SetSchedule"),
+        effect: Effect::Write,
+        example: "/default/agent-jobs sweep",
+    };
+
+    async fn run(self, session: &Session) -> Result<Scheduled, OpError> {
+        set(session, &self.topic, self.name, None).await
+    }
+}

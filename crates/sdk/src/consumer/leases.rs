@@ -1,0 +1,224 @@
+//! What a worker holds. Unlike other deliveries these belong to their topic and not to the queue that they came from: whatever
+//! is to be said of one is said to the queue that there is, as often as it takes.
+//!
+//! Law: a lease is lost only when the broker says so.
+
+use super::inbox::Room;
+use super::member::Queue;
+use super::message::Message;
+use super::ranges::{Range, Ranges, first_common};
+use super::settle;
+use crate::error::Error;
+use danube_wire::proto::stream::{Extension, Left, Park, Refusal, Report, Settled};
+use danube_wire::stream::{Delivered, Deliveries};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Pause before something is said again that the broker has not taken.
+const AGAIN: Duration = Duration::from_millis(100);
+
+/// All leases of one worker.
+pub(crate) struct Leases {
+    topics: Mutex<HashMap<Arc<str>, OfTopic>>,
+    start: Box<dyn Fn(Lease) + Send + Sync>,
+}
+
+#[derive(Default)]
+struct OfTopic {
+    queue: Weak<Queue>,
+    /// By offset. Who is taken out of here hears that the lease is lost.
+    held: BTreeMap<u64, (Range, watch::Sender<()>)>,
+    lease_ms: u64,
+}
+
+/// One delivery to a worker.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    pub(crate) message: Message,
+    length: Duration,
+    held: watch::Receiver<()>,
+    leases: Arc<Leases>,
+}
+
+/// What a worker can say of a task. Ranges are put in here.
+pub(crate) enum Word {
+    Ack,
+    Nack(String),
+    Extend,
+    Report(Report),
+    Park(Park),
+}
+
+impl Leases {
+    /// `start` is given each delivery, and must not wait.
+    pub(crate) fn new(start: impl Fn(Lease) + Send + Sync + 'static) -> Arc<Leases> {
+        Arc::new(Leases { topics: Mutex::default(), start: Box::new(start) })
+    }
+
+    /// Claims again what is held of the queue's topic.
+    pub(super) fn joined(&self, queue: &Arc<Queue>) {
+        let mut topics = self.topics.lock();
+        let is_back = topics.contains_key(queue.topic());
+        let topic = topics.entry(Arc::clone(queue.topic())).or_default();
+        topic.queue = Arc::downgrade(queue);
+        let held = topic
+            .held
+            .values()
+            .map(|(range, _)| Extension { range: Some(*range), by_ms: topic.lease_ms });
+        let held: Vec<_> = held.collect();
+        drop(topics);
+        if is_back {
+            drop(queue.say(Ranges::default(), |settle| {
+                settle.extensions.extend(held);
+                settle.holds_no_other = true;
+            }));
+        }
+    }
+
+    pub(super) fn delivered(self: &Arc<Leases>, queue: &Arc<Queue>, deliveries: Deliveries) {
+        let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
+        for Delivered { offset, attempt, record } in messages {
+            let message = Message {
+                queue: Arc::clone(queue),
+                epoch,
+                is_leased: lease_ms > 0,
+                offset: offset.0,
+                attempt,
+                record,
+            };
+            let (holds, held) = watch::channel(());
+            if let Some(topic) = self.topics.lock().get_mut(queue.topic()) {
+                topic.lease_ms = lease_ms;
+                topic.held.insert(offset.0, (message.range(), holds));
+            }
+            (self.start)(Lease {
+                message,
+                length: Duration::from_millis(lease_ms),
+                held,
+                leases: Arc::clone(self),
+            });
+        }
+    }
+
+    pub(super) fn settled(&self, topic: &str, settled: &Settled) {
+        if !settled.has_left {
+            settled.stale.iter().for_each(|stale| self.lose(topic, stale));
+        }
+    }
+
+    pub(super) fn left(&self, left: &Left) {
+        if left.why() == Refusal::NotFound {
+            self.topics.lock().remove(left.topic.as_str());
+        }
+    }
+
+    /// The worker has ended.
+    pub(crate) fn lose_all(&self) {
+        self.topics.lock().clear();
+    }
+
+    fn lose(&self, topic: &str, lost: &Range) {
+        if let Some(topic) = self.topics.lock().get_mut(topic) {
+            let offsets = lost.first..lost.first.saturating_add(lost.count.into());
+            topic
+                .held
+                .extract_if(offsets, |_, (range, _)| first_common(range, lost).is_some())
+                .for_each(drop);
+        }
+    }
+}
+
+impl fmt::Debug for Leases {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leases").finish_non_exhaustive()
+    }
+}
+
+impl Lease {
+    pub(crate) fn is_lost(&self) -> bool {
+        self.held.has_changed().is_err()
+    }
+
+    pub(crate) async fn lost(&self) {
+        // Nothing is ever sent.
+        let _ = self.held.clone().changed().await;
+    }
+
+    /// Extends it at each third of its length, until it is lost.
+    pub(crate) async fn keep(&self) {
+        let mut left = self.length;
+        while self.message.is_leased
+            && tokio::time::timeout((left / 3).max(AGAIN / 10), self.lost()).await.is_err()
+        {
+            left = self.say(&Word::Extend).await.ok().flatten().unwrap_or(left);
+        }
+        self.lost().await;
+    }
+
+    /// Lets the broker send the next task.
+    pub(crate) fn make_room(&self) {
+        self.message.queue.give_back(Room { messages: 1, bytes: 0 });
+    }
+
+    /// Nothing more will be said of it.
+    pub(crate) fn end(&self) {
+        self.leases.lose(self.message.topic(), &self.message.range());
+    }
+
+    /// Returns once the broker has it, with how long the lease lasts from now on, where that is told.
+    ///
+    /// # Errors
+    /// The lease is lost; or the broker has refused a checkpoint or a wait.
+    pub(crate) async fn say(&self, word: &Word) -> Result<Option<Duration>, Error> {
+        // One refusal may be of a topic that has just stopped, or be meant for another in the same settlement.
+        let mut refusals_left =
+            if matches!(word, Word::Report(_) | Word::Park(_)) { 3 } else { u64::MAX };
+        if !self.message.is_leased {
+            return Ok(None);
+        }
+        loop {
+            if self.is_lost() {
+                let (topic, offset) = (self.message.topic().to_owned(), self.message.offset);
+                return Err(Error::LeaseLost {
+                    topic,
+                    offset,
+                    why: "it was cancelled or parked, or its lease ran out",
+                });
+            }
+            let queue = self
+                .leases
+                .topics
+                .lock()
+                .get(self.message.topic())
+                .and_then(|it| it.queue.upgrade());
+            if let Some(queue) = queue {
+                match self.ask(&queue, word).await {
+                    Err(Error::NotSettled { .. }) if refusals_left > 0 => refusals_left -= 1,
+                    Err(Error::LeaseLost { .. }) => {}
+                    answer => return answer,
+                }
+            }
+            let _ = tokio::time::timeout(AGAIN, self.lost()).await;
+        }
+    }
+
+    fn ask(&self, queue: &Queue, word: &Word) -> settle::Extension {
+        let own = self.message.range();
+        let (one, range) = (Ranges::one(own), Some(own));
+        settle::Extension(match word {
+            Word::Ack => queue.ack(one),
+            Word::Nack(reason) => queue.nack(own, Duration::ZERO, reason.clone()),
+            Word::Extend => queue.extend(own, self.length),
+            Word::Report(it) => {
+                queue.say(one, |settle| settle.reports.push(Report { range, ..it.clone() }))
+            }
+            Word::Park(it) => {
+                queue.say(one, |settle| settle.parks.push(Park { range, ..it.clone() }))
+            }
+        })
+    }
+}

@@ -1,0 +1,269 @@
+//! Tasks: submitting, cancelling, resuming and scheduling them here; running them in [`worker`], waiting for one in [`request`].
+//!
+//! Law: a topic that these calls have to make is a `task_queue`, so what is submitted before its first worker is not lost.
+
+mod options;
+mod request;
+mod worker;
+
+pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
+
+use crate::cluster::is_pattern;
+use crate::message::millis;
+use crate::{Client, Error, FaultKind, MessageId, NewMessage, Producer};
+use danube_wire::proto::task as proto;
+use danube_wire::proto::task::tasks_client::TasksClient;
+use parking_lot::Mutex;
+use request::Replies;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::OnceCell;
+use tonic::{Request, Response, Status};
+
+/// Topics for which a client keeps something open by itself.
+const OPENED_MAX: usize = 1_024;
+
+/// What a client has opened by itself.
+#[derive(Debug, Default)]
+pub(crate) struct Opened {
+    outlets: ByTopic<Outlet>,
+    replies: ByTopic<Replies>,
+}
+
+#[derive(Debug)]
+struct Outlet {
+    producer: Producer,
+    /// When somebody was last known to answer there.
+    answered: Mutex<Option<Instant>>,
+}
+
+#[derive(Debug)]
+struct ByTopic<T>(Mutex<HashMap<String, Arc<OnceCell<Arc<T>>>>>);
+
+impl<T> Default for ByTopic<T> {
+    fn default() -> ByTopic<T> {
+        ByTopic(Mutex::default())
+    }
+}
+
+impl<T> ByTopic<T> {
+    async fn get(
+        &self,
+        topic: &str,
+        open: impl Future<Output = Result<T, Error>>,
+    ) -> Result<Arc<T>, Error> {
+        let cell = {
+            let mut all = self.0.lock();
+            if all.len() > OPENED_MAX {
+                // Whoever uses one keeps it.
+                all.clear();
+            }
+            Arc::clone(all.entry(topic.to_owned()).or_default())
+        };
+        cell.get_or_try_init(|| async { open.await.map(Arc::new) }).await.cloned()
+    }
+
+    fn forget(&self, topic: &str) {
+        self.0.lock().remove(topic);
+    }
+}
+
+/// When the broker publishes a message; for [`Client::schedule`].
+#[derive(Debug, Clone, PartialEq)]
+pub struct Schedule(proto::Schedule);
+
+impl Schedule {
+    /// By five fields such as `30 6 * * MON-FRI`, in a time zone such as `Europe/Vienna` or `UTC`.
+    pub fn cron(fields: &str, timezone: &str) -> Schedule {
+        Schedule(proto::Schedule {
+            cron: Some(fields.into()),
+            timezone: Some(timezone.into()),
+            ..Default::default()
+        })
+    }
+
+    /// At every multiple of `interval`, which is a second at least.
+    pub fn every(interval: Duration) -> Schedule {
+        Schedule(proto::Schedule {
+            every: Some(format!("{}ms", millis(interval))),
+            ..Default::default()
+        })
+    }
+}
+
+impl Client {
+    /// Hands in a task, and returns once it is stored. Its id, as text, names it to everybody.
+    ///
+    /// # Errors
+    /// What the broker said, or that it could not be reached in time; so for the other calls about tasks.
+    ///
+    /// ```no_run
+    /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
+    /// use danube_sdk::{NewMessage, Priority};
+    ///
+    /// let job = NewMessage::new("report 7").fairness_key("acme").priority(Priority::High);
+    /// println!("submitted {}", client.submit("/default/reports", job).await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn submit(&self, topic: &str, message: NewMessage) -> Result<MessageId, Error> {
+        self.send(&*self.queue(topic).await?, message).await
+    }
+
+    /// Cancels a tree on a topic, or the task that `root` names with its tree. From its return on nothing of it starts there. Tells
+    /// how many tasks were taken from their workers.
+    pub async fn cancel_task_tree(
+        &self,
+        topic: &str,
+        root: &str,
+        reason: Option<&str>,
+    ) -> Result<u32, Error> {
+        let request = proto::CancelTasksRequest {
+            topic: topic.into(),
+            root: root.into(),
+            reason: reason.unwrap_or_default().into(),
+        };
+        Ok(self
+            .ask(topic, request, |mut it, request| async move { it.cancel_tasks(request).await })
+            .await?
+            .interrupted)
+    }
+
+    /// Has a parked task, such as `/default/jobs@17`, go on with an answer.
+    pub async fn resume(&self, task: &str, answer: impl Into<Vec<u8>>) -> Result<(), Error> {
+        let topic = task.split('@').next().unwrap_or_default();
+        let request = proto::ResumeTaskRequest {
+            task: task.into(),
+            answer: answer.into(),
+            ..Default::default()
+        };
+        self.ask(topic, request, |mut it, request| async move { it.resume_task(request).await })
+            .await
+            .map(drop)
+    }
+
+    /// Has the broker publish `message`, whose payload is text, again and again. Saying the same once more changes nothing.
+    pub async fn schedule(
+        &self,
+        topic: &str,
+        name: &str,
+        when: Schedule,
+        message: NewMessage,
+    ) -> Result<(), Error> {
+        let (payload, key, attributes) = message.into_parts();
+        let no_text = |_| {
+            Error::refused(
+                FaultKind::Invalid,
+                &format!("schedule `{name}`"),
+                "its payload must be UTF-8",
+            )
+        };
+        let message = String::from_utf8(payload.into()).map_err(no_text)?;
+        self.create_queue(topic).await?;
+        self.set_schedule(
+            topic,
+            name,
+            Some(proto::Schedule {
+                message,
+                key,
+                attributes: attributes.into_iter().collect(),
+                ..when.0
+            }),
+        )
+        .await
+    }
+
+    /// Removes a schedule.
+    pub async fn unschedule(&self, topic: &str, name: &str) -> Result<(), Error> {
+        self.set_schedule(topic, name, None).await
+    }
+
+    async fn set_schedule(
+        &self,
+        topic: &str,
+        name: &str,
+        schedule: Option<proto::Schedule>,
+    ) -> Result<(), Error> {
+        let request =
+            proto::SetScheduleRequest { topic: topic.into(), name: name.into(), schedule };
+        self.ask(topic, request, |mut it, request| async move { it.set_schedule(request).await })
+            .await
+            .map(drop)
+    }
+
+    async fn create_queue(&self, topic: &str) -> Result<(), Error> {
+        if !is_pattern(topic) && self.cluster.partitions_persistently(topic).await?.is_empty() {
+            let request = proto::CreateQueueRequest { topic: topic.into() };
+            self.ask(
+                topic,
+                request,
+                |mut it, request| async move { it.create_queue(request).await },
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// The way to a topic of tasks.
+    async fn queue(&self, topic: &str) -> Result<Arc<Outlet>, Error> {
+        let open = async {
+            Box::pin(self.create_queue(topic)).await?;
+            Ok(Outlet {
+                producer: Box::pin(self.producer(topic).open()).await?,
+                answered: Mutex::default(),
+            })
+        };
+        self.opened.outlets.get(topic, open).await
+    }
+
+    /// The way to a topic of replies.
+    async fn reply_outlet(&self, topic: &str) -> Result<Arc<Outlet>, Error> {
+        let open = async {
+            Ok(Outlet {
+                producer: Box::pin(self.producer(topic).non_reliable().open()).await?,
+                answered: Mutex::default(),
+            })
+        };
+        self.opened.outlets.get(topic, open).await
+    }
+
+    async fn send(&self, outlet: &Outlet, message: NewMessage) -> Result<MessageId, Error> {
+        // A producer may be over for good, with its topic.
+        outlet
+            .producer
+            .send_message(message)
+            .await
+            .inspect_err(|_| self.opened.outlets.forget(outlet.producer.topic()))
+    }
+
+    /// Makes a call at the broker of `topic`, again and again while nobody answers and a call may last.
+    async fn ask<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        topic: &str,
+        request: R,
+        call: impl Fn(TasksClient, Request<R>) -> F,
+    ) -> Result<T, Error> {
+        let (cluster, mut failures) = (&self.cluster, 0);
+        let give_up_at = Instant::now() + cluster.options.call_timeout;
+        loop {
+            let answer = async {
+                let route = cluster.route(topic).await?;
+                let tasks = TasksClient::new(cluster.channel(&route.connect_url).await?);
+                let answer =
+                    cluster.options.call(call(tasks, route.request(request.clone()))).await;
+                answer.map_err(|status| {
+                    Error::from_status(&route.connect_url, &format!("tasks of `{topic}`"), &status)
+                })
+            };
+            failures += 1;
+            let pause = cluster.options.pause(failures);
+            match answer.await {
+                Err(why) if why.is_retryable() && Instant::now() + pause < give_up_at => {
+                    tokio::time::sleep(pause).await
+                }
+                answer => return answer,
+            }
+        }
+    }
+}

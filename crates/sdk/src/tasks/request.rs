@@ -1,0 +1,177 @@
+//! Request and reply: a task whose submitter waits.
+//!
+//! A client has one subscription for each topic of replies, however many requests there are. The broker is asked about a request
+//! only where it takes long, so a quick one costs two publishes.
+//!
+//! Law: a correlation id cannot be guessed, and counts once.
+
+use super::proto;
+use crate::message::{millis, now_ms};
+use crate::producer::fresh_name;
+use crate::{Attributes, Client, Error, FaultKind, Message, MessageId, NewMessage};
+use bytes::Bytes;
+use danube_core::task::{REPLY_SUBSCRIPTION, attribute};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+/// How long a sign of a responder counts, and the pause between two questions about a request.
+const PROBE: Duration = Duration::from_millis(250);
+
+/// The subscription on a topic of replies, and who waits for which.
+#[derive(Debug)]
+pub(super) struct Replies {
+    waiting: Arc<Mutex<HashMap<String, oneshot::Sender<Message>>>>,
+    reading: AbortHandle,
+}
+
+impl Drop for Replies {
+    fn drop(&mut self) {
+        self.reading.abort();
+    }
+}
+
+/// A place among those who wait, by its correlation id.
+struct Place(Arc<Replies>, String);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.0.waiting.lock().remove(&self.1);
+    }
+}
+
+impl Client {
+    /// Publishes a request and waits for its reply, with the arguments of the official client. `reply_topic` should keep nothing,
+    /// and is made so where there is none.
+    ///
+    /// # Errors
+    /// [`Error::NoResponder`], [`Error::ResponderLost`], [`Error::Failed`], [`Error::Timeout`], and those of a publish.
+    ///
+    /// ```no_run
+    /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
+    /// let limit = std::time::Duration::from_secs(10);
+    /// let reply = client.request_reply("/default/weather", "/default/replies", "Linz", None, limit).await?;
+    /// println!("{:?}", reply.payload());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn request_reply(
+        &self,
+        topic: &str,
+        reply_topic: &str,
+        payload: impl Into<Bytes>,
+        attributes: Option<Attributes>,
+        timeout: Duration,
+    ) -> Result<Message, Error> {
+        let request = NewMessage::new(payload).attributes(attributes.unwrap_or_default());
+        self.request(topic, reply_topic, request, timeout).await
+    }
+
+    /// The same for a message with all that it may ask of its queue.
+    pub async fn request(
+        &self,
+        topic: &str,
+        reply_topic: &str,
+        request: NewMessage,
+        timeout: Duration,
+    ) -> Result<Message, Error> {
+        let request = request
+            .attribute(attribute::DEADLINE, now_ms().saturating_add(millis(timeout)).to_string());
+        let late =
+            |_| Error::Timeout { doing: format!("a request on topic `{topic}`"), after: timeout };
+        tokio::time::timeout(timeout, self.exchange(topic, reply_topic, request))
+            .await
+            .map_err(late)?
+    }
+
+    async fn exchange(
+        &self,
+        topic: &str,
+        reply_topic: &str,
+        request: NewMessage,
+    ) -> Result<Message, Error> {
+        let outlet = self.queue(topic).await?;
+        let is_answered = outlet.answered.lock().is_some_and(|at| at.elapsed() < PROBE);
+        if !is_answered && !Box::pin(self.probe(topic, None)).await?.has_consumers {
+            return Err(Error::NoResponder { topic: topic.to_owned() });
+        }
+        let replies = self
+            .opened
+            .replies
+            .get(reply_topic, async { Box::pin(self.listen(reply_topic)).await })
+            .await?;
+        if replies.reading.is_finished() {
+            self.opened.replies.forget(reply_topic);
+            return Err(Error::refused(
+                FaultKind::Retry,
+                &format!("replies on `{reply_topic}`"),
+                "the subscription has ended; try again",
+            ));
+        }
+        let (place, (tell, reply)) = (Place(replies, fresh_name()), oneshot::channel());
+        place.0.waiting.lock().insert(place.1.clone(), tell);
+        let request = request
+            .attribute(attribute::CORRELATION_ID, &place.1)
+            .attribute(attribute::REPLY_TO, reply_topic);
+        let id = self.send(&outlet, request).await?;
+        let reply = tokio::select! {
+            biased;
+            Ok(reply) = reply => reply,
+            () = self.lost(&id) => return Err(Error::ResponderLost { task: id.to_string() }),
+        };
+        *outlet.answered.lock() = Some(Instant::now());
+        match reply.attribute(attribute::ERROR) {
+            Some(reason) => Err(Error::Failed { task: id.to_string(), reason: reason.to_owned() }),
+            None => Ok(reply),
+        }
+    }
+
+    /// Returns when no reply is to be expected any more. One may still be on its way when the task has ended, so that is asked twice.
+    async fn lost(&self, id: &MessageId) {
+        let mut times = 0;
+        while times < 2 {
+            tokio::time::sleep(PROBE).await;
+            times += u32::from(
+                Box::pin(self.probe(id.topic(), Some(id.offset())))
+                    .await
+                    .is_ok_and(|it| it.is_lost),
+            );
+        }
+    }
+
+    async fn probe(
+        &self,
+        topic: &str,
+        offset: Option<u64>,
+    ) -> Result<proto::ProbeTaskResponse, Error> {
+        let request = proto::ProbeTaskRequest { topic: topic.into(), offset };
+        self.ask(topic, request, |mut it, request| async move { it.probe_task(request).await })
+            .await
+    }
+
+    async fn listen(&self, topic: &str) -> Result<Replies, Error> {
+        if self.partitions(topic).await?.is_empty() {
+            self.reply_outlet(topic).await?;
+        }
+        let subscription = format!("{REPLY_SUBSCRIPTION}{}", fresh_name());
+        let consumer = self.consumer(topic, &subscription).exclusive().subscribe().await?;
+        let waiting = Arc::<Mutex<HashMap<String, oneshot::Sender<Message>>>>::default();
+        let known = Arc::clone(&waiting);
+        let reading = tokio::spawn(async move {
+            while let Ok(reply) = consumer.next().await {
+                drop(consumer.ack(&reply));
+                if let Some(tell) = reply
+                    .attribute(attribute::CORRELATION_ID)
+                    .and_then(|id| known.lock().remove(id))
+                {
+                    // Its time may be up.
+                    let _ = tell.send(reply);
+                }
+            }
+        });
+        Ok(Replies { waiting, reading: reading.abort_handle() })
+    }
+}

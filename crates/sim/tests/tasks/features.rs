@@ -1,0 +1,265 @@
+//! Each thing that a queue can do, by itself and at the size that is promised.
+
+use super::{Driver, Held, LEASE_MS};
+use danube_core::delivery::{Answer, DEDUP_KEYS_MAX, Event, Park, Report};
+use danube_core::{ConsumerId, Offset, SubscriptionType};
+use std::collections::BTreeSet;
+
+fn queue(settings: &str) -> Driver {
+    Driver::new(SubscriptionType::Shared, settings)
+}
+
+impl Driver {
+    fn next(&mut self) -> Held {
+        self.delivered.pop_front().expect("a delivery")
+    }
+
+    /// Acknowledges up to so many deliveries; their offsets.
+    fn work(&mut self, max: usize) -> Vec<u64> {
+        let one = || {
+            self.delivered.pop_front().inspect(|held| assert_eq!(self.ack(*held), Answer::Taken))
+        };
+        std::iter::from_fn(one).take(max).map(|(offset, _)| offset.0).collect()
+    }
+
+    /// The same; their keys in a row.
+    fn keys(&mut self, max: usize) -> String {
+        self.work(max).into_iter().map(|offset| &*self.log[offset as usize].0).collect()
+    }
+
+    fn why(&self) -> String {
+        self.engine.why(self.now()).to_string()
+    }
+}
+
+#[test]
+fn a_task_of_twenty_minutes_runs_once_through_three_owners_that_die() {
+    let mut queue = queue("");
+    queue.join(1, 1);
+    queue.publish("k", "", 1);
+    let held = queue.next();
+    for renewal in 1..=120 {
+        queue.wait(LEASE_MS / 3);
+        if renewal % 35 == 0 {
+            queue.restart(2 * LEASE_MS);
+            queue.join(2, 1);
+            queue.wait(14_000);
+            queue.join(1, 1);
+        }
+        assert_eq!(queue.extend(held, LEASE_MS), Answer::Extended { for_ms: LEASE_MS });
+    }
+    assert_eq!((queue.ack(held), queue.delivered.len()), (Answer::Taken, 0));
+}
+
+#[test]
+fn a_restart_does_not_lift_the_cap_of_a_lease() {
+    let mut queue = queue("lease_total_max=60s");
+    queue.join(1, 1);
+    queue.publish("k", "", 1);
+    let held = queue.next();
+    queue.restart(49_999);
+    assert_eq!(queue.extend(held, LEASE_MS), Answer::Extended { for_ms: 10_000 });
+}
+
+#[test]
+fn what_never_reached_a_worker_goes_again_at_once_and_uncounted() {
+    let mut queue = queue("");
+    queue.join(1, 2);
+    queue.publish("k", "", 2);
+    let (held, lost) = (queue.next(), queue.next());
+    queue.restart(0);
+    queue.join(1, 2);
+    queue.extend(held, LEASE_MS);
+    queue.tell([Event::Reclaimed { consumer: ConsumerId(1) }]);
+    let again = queue.next();
+    assert_eq!((again.0, again.1.number, queue.delivered.len()), (lost.0, 1, 0));
+    assert_eq!(
+        [lost, again, held].map(|it| queue.ack(it)),
+        [Answer::Stale, Answer::Taken, Answer::Taken]
+    );
+}
+
+#[test]
+fn a_client_that_is_no_worker_keeps_what_it_extended_by_ten_seconds_or_more() {
+    let mut queue = queue("");
+    let open = || [Event::Opened { consumer: ConsumerId(1), room: 9 }];
+    queue.tell(open());
+    queue.publish("k", "", 2);
+    for (offset, by_ms) in [(0, 9_999), (1, 300_000)] {
+        let report = Box::new(Report { by_ms, ..Report::default() });
+        queue.tell([Event::Reported { offset: Offset(offset), attempt: None, report }]);
+    }
+    queue.delivered.clear();
+    queue.restart(99_999);
+    queue.tell(open());
+    assert_eq!(queue.work(9), [0]);
+    queue.wait(200_999);
+    assert!(queue.work(9).is_empty());
+    queue.wait(1);
+    assert_eq!(queue.work(9), [1]);
+}
+
+#[test]
+fn g7_a_million_bulk_messages_hide_no_urgent_one() {
+    let mut queue = queue("");
+    queue.publish("b", "", 1_000_000);
+    queue.publish("u", "priority=urgent", 1);
+    queue.join(1, 1);
+    assert_eq!(queue.keys(3), "ubb");
+    queue.publish("u", "priority=urgent", 1);
+    assert_eq!(queue.keys(3), "bub", "the first was out already");
+}
+
+#[test]
+fn weighted_priorities_starve_nobody() {
+    let mut queue = queue("priorities=weighted");
+    for priority in ["bulk", "normal", "high", "urgent"] {
+        queue.publish(&priority[..1], &format!("priority={priority}"), 100);
+    }
+    queue.join(1, 1);
+    let turns = queue.keys(150);
+    assert_eq!(['u', 'h', 'n', 'b'].map(|level| turns.matches(level).count()), [80, 40, 20, 10]);
+}
+
+#[test]
+fn none_of_ten_thousand_keys_waits_more_than_two_rounds() {
+    const KEYS: usize = 10_000;
+    let mut queue = queue("concurrency_per_key=8");
+    queue.publish("0", "", 50_000);
+    (1..KEYS).for_each(|key| queue.publish(&key.to_string(), "", 4));
+    queue.join(1, 1);
+    let round: BTreeSet<_> =
+        queue.work(KEYS).into_iter().map(|it| queue.log[it as usize].0.clone()).collect();
+    assert_eq!(round.len(), KEYS);
+    queue.publish("late", "", 1);
+    assert!(queue.keys(2 * KEYS + 1).contains("late"));
+}
+
+#[test]
+fn keys_that_come_and_go_do_not_starve_one_that_stays() {
+    let mut queue = queue("concurrency_per_key=8");
+    queue.publish("s", "", 100);
+    queue.join(1, 1);
+    let turn = |key: u32| {
+        queue.publish(&key.to_string(), "", 1);
+        queue.keys(1)
+    };
+    assert!((0..100).map(turn).skip(50).any(|key| key == "s"));
+}
+
+#[test]
+fn shares_follow_weight_and_cost_and_the_word_of_the_topic_counts_first() {
+    let mut queue = queue("weights=g=3");
+    queue.publish("g", "fairness-weight=100", 200);
+    queue.publish("w", "fairness-weight=2", 200);
+    queue.publish("p", "", 200);
+    queue.publish("c", "compute-cost-units=4", 200);
+    queue.join(1, 1);
+    let turns = queue.keys(250);
+    assert_eq!(['g', 'w', 'p', 'c'].map(|key| turns.matches(key).count()), [120, 80, 40, 10]);
+}
+
+#[test]
+fn a_rate_holds_its_key_and_no_other_also_between_its_tasks() {
+    let mut queue = queue("rate_per_key=2/10s");
+    queue.join(1, 9);
+    queue.publish("a", "", 2);
+    assert_eq!(queue.keys(9), "aa");
+    queue.publish("a", "compute-cost-units=3", 2);
+    queue.publish("b", "", 1);
+    assert_eq!(queue.keys(9), "b");
+    assert_eq!(queue.why(), "a task of `a` waits for the rate of its key, 5.0 s more");
+    for (ms, keys) in [(4_999, ""), (1, "a"), (14_999, ""), (1, "a"), (20_000, "")] {
+        queue.wait(ms);
+        assert_eq!(queue.keys(9), keys);
+    }
+    assert_eq!(queue.engine.next_deadline(), None, "a full bucket is forgotten");
+}
+
+#[test]
+fn what_is_overdue_after_a_restart_comes_at_a_pace_and_holds_up_nothing() {
+    let mut queue = queue("overdue_per_second=10");
+    queue.publish("o", "in=1000", 100);
+    queue.publish("t", "in=60500", 1);
+    queue.restart(60_000);
+    queue.join(1, 200);
+    assert_eq!(queue.keys(200), "oooooooooo");
+    queue.wait(1_000);
+    assert_eq!(queue.keys(200), "oooootooooo");
+}
+
+#[test]
+fn a_delay_follows_a_clock_that_is_set_back() {
+    let mut queue = queue("");
+    queue.join(1, 1);
+    queue.publish("k", "in=5000", 1);
+    assert_eq!(queue.why(), "nothing is due: offset 0 is next, in 5.0 s");
+    (queue.wall, queue.started) = (queue.wall - 60_000, queue.started - 60_000);
+    queue.wait(64_999);
+    assert!(queue.work(1).is_empty());
+    queue.wait(1);
+    assert_eq!(queue.work(1), [0]);
+}
+
+#[test]
+fn of_one_job_the_first_the_latest_or_one_more_runs_also_over_a_restart() {
+    for (keep, runs) in [("first", &[][..]), ("latest", &[3]), ("once_more", &[1])] {
+        let (mut queue, job) = (queue(""), format!("dedup-key=j dedup-keep={keep}"));
+        queue.join(1, 9);
+        queue.publish("k", &job, 1);
+        let running = queue.next();
+        queue.publish("k", &job, 2);
+        queue.restart(0);
+        queue.join(1, 9);
+        queue.publish("k", &job, 1);
+        assert!(queue.delivered.is_empty(), "{keep}");
+        queue.ack(running);
+        assert_eq!(queue.work(9), runs, "{keep}");
+        assert_eq!(queue.journal.cursor(), Offset(4));
+    }
+}
+
+#[test]
+fn the_window_of_a_job_ends_and_a_cancelled_one_has_none() {
+    let mut queue = queue("dedup_window=10s");
+    queue.join(1, 9);
+    for (ms, runs) in [(0, 1), (9_999, 0), (1, 1)] {
+        queue.wait(ms);
+        queue.publish("k", "dedup-key=j", 1);
+        assert_eq!(queue.work(9).len(), runs);
+    }
+    queue.wait(10_000);
+    queue.publish("k", "dedup-key=c root-msg-id=r in=5000", 1);
+    queue.cancel("r");
+    queue.publish("k", "dedup-key=c", 1);
+    assert_eq!((queue.work(9), queue.journal.tasks().keys.len()), (vec![4], 1));
+    assert_eq!(queue.engine.next_deadline(), None);
+}
+
+#[test]
+fn keys_of_jobs_are_bounded() {
+    let mut queue = queue("");
+    (0..DEDUP_KEYS_MAX + 9).for_each(|job| queue.publish("k", &format!("dedup-key={job}"), 1));
+    queue.join(1, 1);
+    assert_eq!(queue.journal.tasks().keys.len(), DEDUP_KEYS_MAX);
+}
+
+#[test]
+fn a_parked_task_goes_on_with_the_default_when_its_time_is_up_and_a_late_answer_is_refused() {
+    let mut queue = queue("");
+    queue.join(1, 1);
+    queue.publish("k", "", 2);
+    let (offset, attempt) = queue.next();
+    let park =
+        Box::new(Park { timeout_ms: Some(3_600_000), default: (*b"no").into(), ..Park::default() });
+    queue.tell([Event::Parked { offset, attempt: Some(attempt), park }]);
+    assert_eq!(
+        (queue.work(9), &*queue.why()),
+        (vec![1], "offset 0 is parked until somebody resumes it")
+    );
+    queue.restart(3_600_000);
+    assert_eq!(queue.tell([Event::Resumed { offset, answer: (*b"yes").into() }]), Answer::Stale);
+    queue.join(1, 1);
+    assert_eq!(queue.next().1.number, 1);
+    assert_eq!(queue.journal.tasks().saved[&offset].answer.as_deref(), Some(&b"no"[..]));
+}

@@ -1,0 +1,216 @@
+//! Tasks: the engine against a naive list in histories that shrink to a script, and each feature by itself.
+//!
+//! Here is the driver that they share: a log in memory, a journal, and a clock that is moved. They are a program of their
+//! own because the other one weighs its heap.
+
+mod features;
+mod histories;
+mod model;
+
+use danube_core::delivery::{
+    Answer, AttemptId, Config, Effect, Event, Item, Progress, Subscription, Why,
+};
+use danube_core::task::{QueuePolicy, Task, attribute};
+use danube_core::{
+    Backoff, ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, Tick, WallMs,
+};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+const LEASE_MS: u64 = 30_000;
+const RETRY_MS: u64 = 1_000;
+const ATTEMPTS_MAX: u32 = 4;
+
+/// A delivery, as its worker knows it.
+type Held = (Offset, AttemptId);
+
+struct Driver {
+    config: Config,
+    engine: Subscription,
+    /// The time of day; ticks count from `started`, as in a new process.
+    wall: u64,
+    started: u64,
+    log: Vec<(Arc<str>, Task)>,
+    journal: Progress,
+    cancelled: BTreeSet<Arc<str>>,
+    reorders: bool,
+    bodies: BTreeSet<Offset>,
+    /// The disk does not answer for now.
+    is_slow: bool,
+    reads: VecDeque<Effect>,
+    delivered: VecDeque<Held>,
+    revoked: Vec<Held>,
+}
+
+impl Driver {
+    /// `settings` are those of a queue, as `name=value …`.
+    fn new(kind: SubscriptionType, settings: &str) -> Driver {
+        let mut queue = QueuePolicy::default();
+        pairs(settings).for_each(|(name, value)| queue.set(name, value).expect("a setting"));
+        let policy = FailurePolicy {
+            max_redelivery_count: ATTEMPTS_MAX - 1,
+            ack_timeout_ms: LEASE_MS,
+            base_redelivery_delay_ms: RETRY_MS,
+            backoff_strategy: Backoff::Fixed,
+            poison_policy: PoisonPolicy::Drop,
+            ..FailurePolicy::default()
+        };
+        // Room for a few bodies, so that most are read twice.
+        let config = Config {
+            queue: queue.into(),
+            records_endings: true,
+            body_bytes_max: 2_000,
+            ..Config::new(kind, policy, 1_000)
+        };
+        let mut driver = Driver {
+            engine: Subscription::new(config.clone(), Progress::default(), Offset(0)),
+            reorders: config.queue.reorders(),
+            config,
+            wall: 1_000_000,
+            started: 0,
+            log: Vec::new(),
+            journal: Progress::default(),
+            cancelled: BTreeSet::new(),
+            bodies: BTreeSet::new(),
+            is_slow: false,
+            reads: VecDeque::new(),
+            delivered: VecDeque::new(),
+            revoked: Vec::new(),
+        };
+        driver.restart(0);
+        driver
+    }
+
+    fn now(&self) -> Tick {
+        Tick(self.wall - self.started)
+    }
+
+    /// The owner dies, and after a while another goes on from a copy of its state.
+    fn restart(&mut self, outage_ms: u64) {
+        assert_eq!(&self.journal, self.engine.progress(), "the journal says what the engine says");
+        let mut copy = Progress::default();
+        self.journal.restate().iter().for_each(|step| copy.apply(step));
+        assert_eq!(copy, self.journal, "a checkpoint has it all");
+        self.wall += outage_ms + 1;
+        (self.started, self.bodies, self.reads) = (self.wall, BTreeSet::new(), VecDeque::new());
+        self.engine = Subscription::new(self.config.clone(), copy, Offset(self.log.len() as u64));
+        self.tell(self.reorders.then_some(Event::Reorders));
+    }
+
+    /// `attributes` are `name=value …` without their prefix; `in` is a delay.
+    fn publish(&mut self, key: &str, attributes: &str, times: usize) {
+        let mut task = Task { published: WallMs(self.wall), ..Task::default() };
+        for (name, value) in pairs(attributes) {
+            let read = match name {
+                "in" => task.read(
+                    attribute::DELIVER_AT,
+                    &(self.wall + value.parse::<u64>().expect("ms")).to_string(),
+                ),
+                _ => task.read(&format!("{}{name}", attribute::PREFIX), value),
+            };
+            read.expect("an attribute");
+        }
+        if task.reorders && !std::mem::replace(&mut self.reorders, true) {
+            self.tell([Event::Reorders]);
+        }
+        self.log.extend(std::iter::repeat_n((key.into(), task), times));
+        self.tell([Event::Tail { next: Offset(self.log.len() as u64) }]);
+    }
+
+    fn join(&mut self, worker: u64, concurrency: u32) {
+        let consumer = ConsumerId(worker);
+        self.tell([
+            Event::Opened { consumer, room: 1_024 },
+            Event::Works { consumer, concurrency },
+        ]);
+    }
+
+    fn ack(&mut self, (offset, attempt): Held) -> Answer {
+        self.tell([Event::Acked { offset, attempt: Some(attempt) }])
+    }
+
+    fn extend(&mut self, (offset, attempt): Held, by_ms: u64) -> Answer {
+        self.tell([Event::Extended { offset, attempt: Some(attempt), by_ms }])
+    }
+
+    fn cancel(&mut self, root: &str) {
+        self.cancelled.insert(root.into());
+        self.tell([Event::Cancelled { root: root.into(), offset: None }]);
+    }
+
+    /// Moves the clock to the next timer, or to `end`; whether it was a timer.
+    fn tick(&mut self, end: u64) -> bool {
+        let next =
+            self.engine.next_deadline().map(|at| at.0 + self.started).filter(|at| *at <= end);
+        self.wall = next.unwrap_or(end).max(self.wall);
+        if next.is_some() {
+            self.tell([Event::Deadline]);
+            assert!(
+                self.engine.next_deadline().is_none_or(|at| self.now() < at),
+                "a timer that is due stays"
+            );
+        }
+        next.is_some()
+    }
+
+    fn wait(&mut self, ms: u64) {
+        let end = self.wall + ms;
+        while self.tick(end) {}
+    }
+
+    /// One step, and all that follow from it.
+    fn tell(&mut self, events: impl IntoIterator<Item = Event>) -> Answer {
+        let answer = self.step(events.into_iter().collect());
+        while let Some(read) = self.reads.pop_front_if(|_| !self.is_slow) {
+            let (Effect::Fetch { from, max } | Effect::Refetch { from, max }) = read else {
+                continue;
+            };
+            let next = from.plus(max.into());
+            let items = (from.0..next.0).map(|offset| self.read(Offset(offset))).collect();
+            self.step(vec![match read {
+                Effect::Fetch { .. } => Event::Fetched { items, next },
+                _ => Event::Refetched { from, items, next },
+            }]);
+        }
+        assert_ne!(self.engine.stall(self.now()), Some(Why::Stalled));
+        answer
+    }
+
+    fn read(&mut self, offset: Offset) -> Item {
+        let (key, mut task) = self.log[offset.0 as usize].clone();
+        task.is_cancelled = task.root.as_ref().is_some_and(|root| self.cancelled.contains(root));
+        self.bodies.insert(offset);
+        Item { offset, key, len: 100, task: Some(Box::new(task)) }
+    }
+
+    fn step(&mut self, events: Vec<Event>) -> Answer {
+        let (mut answer, mut effects, mut taken) = (Answer::Taken, Vec::new(), Vec::new());
+        self.engine.set_clock(self.now(), WallMs(self.wall));
+        self.engine.step_all(self.now(), events, |it| answer = it, &mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Deliver { consumer, offset, attempt: number, .. } => {
+                    assert!(self.bodies.contains(&offset), "what is delivered has a body");
+                    let epoch = self.journal.tasks().leases.get(&offset).map_or(0, |it| it.epoch);
+                    self.delivered.push_back((offset, AttemptId { number, consumer, epoch }));
+                    taken.push(Event::Drained { consumer, count: 1 });
+                }
+                Effect::Fetch { .. } | Effect::Refetch { .. } => self.reads.push_back(effect),
+                Effect::Release { offset } | Effect::Evict { offset } => {
+                    self.bodies.remove(&offset);
+                }
+                Effect::Revoke { offset, attempt } => self.revoked.push((offset, attempt)),
+                Effect::Record(step) => self.journal.apply(&step),
+                Effect::Void { .. } | Effect::DeadLetter { .. } | Effect::Note(_) => {}
+            }
+        }
+        if !taken.is_empty() {
+            self.step(taken);
+        }
+        answer
+    }
+}
+
+fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.split_whitespace().map(|pair| pair.split_once('=').expect("name=value"))
+}

@@ -1,0 +1,178 @@
+//! The steps of tasks as bytes, among the other progress records.
+//!
+//! Law: as theirs.
+
+use crate::format::input::Input;
+use danube_core::delivery::records::{Ending, Keyed, Lease, Parked, Saved, TaskStep};
+use danube_core::task::KeyHash;
+use danube_core::{ConsumerId, Offset, WallMs};
+use std::sync::Arc;
+
+const LEASED: u8 = 6;
+const SAVED: u8 = 7;
+const KEYED: u8 = 8;
+const ENDED: u8 = 9;
+/// By their numbers.
+const ENDINGS: [Ending; 4] =
+    [Ending::Cancelled, Ending::Duplicate, Ending::DeadLettered, Ending::Dropped];
+
+pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
+    match step {
+        TaskStep::Leased(offset, Lease { consumer, attempt, epoch, since, until, key, root }) => {
+            out.push(LEASED);
+            put_numbers(out, [offset.0, consumer.0, since.0, until.0]);
+            out.extend([*attempt, *epoch].map(u32::to_le_bytes).as_flattened());
+            put_bytes(out, key.as_bytes());
+            put_optional(out, root.as_deref().map(str::as_bytes), put_bytes);
+        }
+        TaskStep::Saved(offset, Saved { reported, status, checkpoint, answer, parked }) => {
+            out.push(SAVED);
+            put_numbers(out, [offset.0, reported.0]);
+            put_bytes(out, status.as_bytes());
+            put_bytes(out, checkpoint);
+            put_optional(out, answer.as_deref(), put_bytes);
+            put_optional(out, parked.as_ref(), |out, parked| {
+                put_numbers(out, [parked.since.0]);
+                put_optional(out, parked.until.map(|until| [until.0]), put_numbers);
+                put_bytes(out, parked.reason.as_bytes());
+            });
+        }
+        TaskStep::Keyed(key, keyed) => {
+            out.push(KEYED);
+            out.extend(key.0);
+            put_optional(out, *keyed, |out, keyed| {
+                put_numbers(out, [keyed.offset.0, keyed.until.0]);
+                put_optional(out, keyed.after.map(|after| [after.0]), put_numbers);
+            });
+        }
+        TaskStep::Ended(offset, ending) => {
+            out.push(ENDED);
+            put_numbers(out, [offset.0]);
+            out.push(*ending as u8);
+        }
+    }
+}
+
+pub(super) fn decode(kind: u8, input: &mut Input<'_>) -> Option<TaskStep> {
+    Some(match kind {
+        LEASED => TaskStep::Leased(
+            offset(input)?,
+            Lease {
+                consumer: ConsumerId(input.u64()?),
+                since: time(input)?,
+                until: time(input)?,
+                attempt: input.u32()?,
+                epoch: input.u32()?,
+                key: input.text()?.into(),
+                root: optional(input, |input| input.text().map(Arc::from))?,
+            },
+        ),
+        SAVED => TaskStep::Saved(
+            offset(input)?,
+            Saved {
+                reported: time(input)?,
+                status: input.text()?.into(),
+                checkpoint: bytes(input)?,
+                answer: optional(input, bytes)?,
+                parked: optional(input, parked)?,
+            },
+        ),
+        KEYED => TaskStep::Keyed(KeyHash(input.take()?), optional(input, keyed)?),
+        ENDED => TaskStep::Ended(offset(input)?, *ENDINGS.get(usize::from(input.u8()?))?),
+        _ => return None,
+    })
+}
+
+fn put_numbers<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
+    out.extend(numbers.map(u64::to_le_bytes).as_flattened());
+}
+
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    // 4 GiB cannot pass the frame limit, so the cast loses nothing.
+    out.extend((bytes.len() as u32).to_le_bytes());
+    out.extend(bytes);
+}
+
+fn put_optional<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
+    out.push(value.is_some().into());
+    if let Some(value) = value {
+        put(out, value);
+    }
+}
+
+fn offset(input: &mut Input<'_>) -> Option<Offset> {
+    input.u64().map(Offset)
+}
+
+fn time(input: &mut Input<'_>) -> Option<WallMs> {
+    input.u64().map(WallMs)
+}
+
+fn bytes(input: &mut Input<'_>) -> Option<Arc<[u8]>> {
+    let len = input.u32()?;
+    input.bytes(len as usize).map(Arc::from)
+}
+
+fn optional<T>(input: &mut Input<'_>, take: fn(&mut Input<'_>) -> Option<T>) -> Option<Option<T>> {
+    if input.flag()? { take(input).map(Some) } else { Some(None) }
+}
+
+fn parked(input: &mut Input<'_>) -> Option<Parked> {
+    Some(Parked {
+        since: time(input)?,
+        until: optional(input, time)?,
+        reason: input.text()?.into(),
+    })
+}
+
+fn keyed(input: &mut Input<'_>) -> Option<Keyed> {
+    Some(Keyed { offset: offset(input)?, until: time(input)?, after: optional(input, offset)? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_step_is_pinned_decodes_to_the_same_and_not_when_it_is_cut() {
+        let (at, since, until) = (Offset(1), WallMs(2), WallMs(3));
+        let lease = Lease {
+            consumer: ConsumerId(4),
+            attempt: 5,
+            epoch: 6,
+            since,
+            until,
+            key: "k".into(),
+            root: Some("t".into()),
+        };
+        let saved = Saved {
+            reported: WallMs(7),
+            status: "s".into(),
+            checkpoint: [0xcc].into(),
+            answer: Some([0xaa].into()),
+            parked: Some(Parked { since, until: Some(until), reason: "r".into() }),
+        };
+        let steps = [
+            TaskStep::Leased(at, lease),
+            TaskStep::Saved(at, saved),
+            TaskStep::Saved(at, Saved::default()),
+            TaskStep::Keyed(
+                KeyHash::of("a"),
+                Some(Keyed { offset: Offset(8), after: Some(at), until }),
+            ),
+            TaskStep::Keyed(KeyHash::of("a"), None),
+        ];
+        let mut golden = String::new();
+        for step in steps.into_iter().chain(ENDINGS.map(|ending| TaskStep::Ended(at, ending))) {
+            let mut bytes = Vec::new();
+            encode(&step, &mut bytes);
+            assert_eq!(decode(bytes[0], &mut Input(&bytes[1..])), Some(step));
+            assert!(
+                (1..bytes.len()).all(|cut| decode(bytes[0], &mut Input(&bytes[1..cut])).is_none())
+            );
+            golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]));
+        }
+        expect_test::expect_file!["../../../../docs/formats/golden/task-steps.hex"]
+            .assert_eq(&golden);
+    }
+}

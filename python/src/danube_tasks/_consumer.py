@@ -1,0 +1,99 @@
+"""Keeps a consumer with its topics, wherever they are served. What they deliver is its `Receiver`'s.
+
+Law: it says goodbye only when it is closed, because that gives back all that it holds.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from ._cluster import Cluster, cancel, log
+from ._errors import Away, Refused
+from ._session import Receiver, Session
+from ._wire import PASSING
+
+# How long the answer to a goodbye is waited for, in seconds.
+GOODBYE_S = 5.0
+
+
+class Consumer:
+    def __init__(self, cluster: Cluster, receiver: Receiver, credit: int, **fields: Any) -> None:
+        self._cluster, self._receiver, self._credit, self._fields = cluster, receiver, credit, fields
+        self._numbers: dict[Session, int] = {}
+        # By topic or pattern: who keeps it joined; and the session that was asked, with what that answers.
+        self._keepers: dict[str, asyncio.Task[None]] = {}
+        self._asked: dict[str, tuple[Session, asyncio.Queue[Any]]] = {}
+        self._is_closed = False
+        # Why a topic is over for good.
+        self.ended: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
+
+    async def join(self, topics: list[str]) -> None:
+        for topic in topics:
+            joined: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+            self._keepers[topic] = asyncio.create_task(self._keep(topic, joined))
+            await asyncio.wait([joined, self.ended], return_when=asyncio.FIRST_COMPLETED)
+            if self.ended.done():
+                raise self.ended.result()
+
+    async def close(self) -> None:
+        self._is_closed = True
+        await cancel(*self._keepers.values())
+        while self._numbers:
+            (session, number), answers = self._numbers.popitem(), asyncio.Queue[Any]()
+            session.listeners[number] = answers.put_nowait
+            session.frame().close_consumers.add(consumer=number)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(GOODBYE_S):
+                    await answers.get()
+            del session.listeners[number], session.receivers[number]
+
+    async def _keep(self, topic: str, joined: asyncio.Future[Any] | None) -> None:
+        """Without `joined`, a pattern has named the topic, and its end is no loss."""
+        try:
+            while True:
+                answers = await self._cluster.persistently(lambda: self._join(topic))
+                if joined and not joined.done():
+                    joined.set_result(None)
+                with suppress(Away):
+                    while True:
+                        _check(await answers.get())
+        except Exception as error:
+            log.debug("%s is over: %s", topic, error)
+            if joined and not self.ended.done():
+                self.ended.set_result(error)
+        finally:
+            self._asked.pop(topic, None)
+            del self._keepers[topic]
+
+    async def _join(self, topic: str) -> asyncio.Queue[Any]:
+        session, answers = await self._cluster.session(topic), asyncio.Queue[Any]()
+        if session not in self._numbers:
+            number = self._numbers[session] = next(session.numbers)
+            session.listeners[number] = lambda answer: self._hear(session, answer)
+            session.receivers[number] = self._receiver
+            session.frame().open_consumers.add(consumer=number, **self._fields)
+            session.frame().credits.add(consumer=number, messages=self._credit, bytes=1 << 62)
+        self._asked[topic] = session, answers
+        session.frame().joins.add(consumer=self._numbers[session], topics=[topic])
+        _check(await answers.get())
+        return answers
+
+    def _hear(self, session: Session, answer: Any) -> None:
+        if isinstance(answer, Exception):
+            del self._numbers[session]
+            concerned = list(self._asked.values())
+        else:
+            concerned = [self._asked[answer.topic]] if answer.topic in self._asked else []
+            if getattr(answer, "why", None) in PASSING and answer.topic not in self._keepers and not self._is_closed:
+                self._keepers[answer.topic] = asyncio.create_task(self._keep(answer.topic, None))
+        for asked, answers in concerned:
+            if asked is session:
+                answers.put_nowait(answer)
+
+
+def _check(answer: Any) -> None:
+    """Raises what is not a `Joined`."""
+    if isinstance(answer, Exception):
+        raise answer
+    if hasattr(answer, "why"):
+        raise Away(answer.reason) if answer.why in PASSING else Refused(answer.reason)

@@ -1,0 +1,120 @@
+"""What a worker holds. A lease belongs to its topic, not to a session: whatever is to be said of it is said to the queue that
+there is, as often as it takes.
+
+Law: a lease is lost only when the broker says so.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import LeaseLost, Refused
+from ._session import Queue
+
+# Pause before something is said again that the broker has not taken, in seconds.
+AGAIN_S = 0.1
+
+
+class Lease:
+    def __init__(self, leases: "Leases", queue: Queue, deliveries: Any, delivered: Any) -> None:
+        self.topic, self.message = queue.topic, delivered.message
+        self.offset: int = delivered.offset
+        self.range: dict[str, int] = {"first": self.offset, "count": 1, "attempt": delivered.attempt, "epoch": deliveries.epoch}
+        self.is_lost = False
+        # Is cancelled when the lease is lost.
+        self.running: asyncio.Task[None] | None = None
+        self._leases, self._length_ms = leases, deliveries.lease_ms
+        self._credit: Queue | None = queue
+        self._timer: asyncio.TimerHandle | None = None
+        self._renew_within(self._length_ms)
+
+    def renew(self) -> None:
+        self._renew_within(self._length_ms)
+        if self._length_ms and (queue := self._queue()):
+            settle, answer = queue.settle()
+            settle.extensions.add(range=self.range, by_ms=self._length_ms)
+            answer.add_done_callback(lambda _: self._granted(answer.result()))
+
+    def make_room(self) -> None:
+        """Lets the broker send the next task."""
+        if self._credit:
+            self._credit.make_room(1)
+            self._credit = None
+
+    def end(self) -> None:
+        self.make_room()
+        self._length_ms = 0
+        self._renew_within(0)
+        if self._leases.held.get((self.topic, self.offset)) is self:
+            del self._leases.held[self.topic, self.offset]
+
+    def lose(self) -> None:
+        self.is_lost = True
+        self.end()
+        if self.running:
+            self.running.cancel()
+
+    async def say(self, add: Callable[[Any], object], size: int = 0) -> None:
+        """Returns once the broker has what `add` puts into a settlement. What has a size may be refused."""
+        refusals = 0
+        while self._length_ms:
+            if queue := self._queue():
+                settle, answer = queue.settle(size)
+                add(settle)
+                if settled := await asyncio.shield(answer):
+                    if not settled.failure:
+                        self._granted(settled)
+                        break
+                    # One may be of a topic that has just stopped.
+                    if size and (refusals := refusals + 1) == 3:
+                        raise Refused(settled.failure)
+            await asyncio.sleep(AGAIN_S)
+        if self.is_lost:
+            raise LeaseLost(f"task {self.topic}@{self.offset} was cancelled or parked, or its lease ran out")
+
+    def _queue(self) -> Queue | None:
+        queue = self._leases.queues[self.topic]
+        return None if queue.session.error else queue
+
+    def _granted(self, settled: Any) -> None:
+        """The topic may grant less than was asked for."""
+        for extended in settled.extended if settled else ():
+            if extended.by_ms < self._length_ms and extended.range.first == self.offset:
+                self._renew_within(extended.by_ms)
+
+    def _renew_within(self, left_ms: int) -> None:
+        if self._timer:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(max(left_ms, 30) / 3000, self.renew) if left_ms else None
+
+
+class Leases:
+    """All of one worker."""
+
+    def __init__(self, start: Callable[[Lease], None]) -> None:
+        self.queues: dict[str, Queue] = {}
+        self.held: dict[tuple[str, int], Lease] = {}
+        self._start = start
+
+    def joined(self, queue: Queue) -> None:
+        is_back = queue.topic in self.queues
+        self.queues[queue.topic] = queue
+        if is_back:
+            for lease in self.held.values():
+                if lease.topic == queue.topic:
+                    lease.renew()
+            queue.settle()[0].holds_no_other = True
+
+    def delivered(self, queue: Queue, deliveries: Any) -> None:
+        for delivered in deliveries.messages:
+            if earlier := self.held.get((queue.topic, delivered.offset)):
+                earlier.lose()
+            lease = self.held[queue.topic, delivered.offset] = Lease(self, queue, deliveries, delivered)
+            self._start(lease)
+
+    def revoked(self, queue: Queue, stale: Any) -> None:
+        for lost in stale:
+            for offset in range(lost.first, lost.first + lost.count):
+                lease = self.held.get((queue.topic, offset))
+                if lease and (lease.range["attempt"], lease.range["epoch"]) == (lost.attempt, lost.epoch):
+                    lease.lose()

@@ -1,0 +1,143 @@
+"""One stream to one broker, for all producers and consumers of a client (docs/protocol.md).
+
+Whatever is said within one turn of the event loop goes in one frame. Law: whoever waits for the broker hears when the
+stream has ended.
+"""
+
+import asyncio
+import itertools
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Protocol
+
+import grpc
+
+from ._errors import Away, DanubeError, Refused
+from ._wire import ClientFrame
+
+# Bytes of payloads after which another frame begins.
+FRAME_LEN = 1 << 20
+
+_FINAL = {"INVALID_ARGUMENT", "NOT_FOUND", "ALREADY_EXISTS", "FAILED_PRECONDITION", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED"}
+
+
+def error_of(url: str, status: grpc.aio.AioRpcError) -> DanubeError:
+    return Refused(status.details()) if status.code().name in _FINAL else Away(f"broker at {url}: {status.details()}")
+
+
+class Receiver(Protocol):
+    """Whoever has the messages of a consumer."""
+
+    def joined(self, queue: "Queue") -> None: ...
+    def delivered(self, queue: "Queue", deliveries: Any) -> None: ...
+    def revoked(self, queue: "Queue", stale: Any) -> None: ...
+
+
+class Session:
+    def __init__(self, url: str, call: Any) -> None:
+        self.error: DanubeError | None = None
+        self.numbers = itertools.count(1)
+        # By the number of a producer or a consumer: who hears its answers, and at last the session's error.
+        self.listeners: dict[int, Callable[[Any], None]] = {}
+        self.receivers: dict[int, Receiver] = {}
+        self.settling: dict[int, asyncio.Future[Any]] = {}
+        self._queues: dict[int, Queue] = {}
+        self._frames: deque[Any] = deque()
+        self._frame_len = 0
+        self._has_frames = asyncio.Event()
+        self.running = asyncio.create_task(self._run(url, call))
+
+    def frame(self, size: int = 0) -> Any:
+        """The frame to which something of about `size` bytes is added."""
+        if not self._frames or self._frame_len > FRAME_LEN:
+            self._frames.append(ClientFrame())
+            self._frame_len = 0
+            self._has_frames.set()
+        self._frame_len += size
+        return self._frames[-1]
+
+    async def _run(self, url: str, call: Any) -> None:
+        error: DanubeError = Away(f"the session with {url} has ended")
+        writing = asyncio.create_task(self._write(call))
+        try:
+            async for frame in call:
+                self._take(frame)
+        except grpc.aio.AioRpcError as status:
+            error = error_of(url, status)
+        finally:
+            self.error = error
+            call.cancel()
+            writing.cancel()
+            for listener in list(self.listeners.values()):
+                listener(error)
+            for answer in self.settling.values():
+                answer.set_result(None)
+
+    async def _write(self, call: Any) -> None:
+        try:
+            while await self._has_frames.wait():
+                self._has_frames.clear()
+                while self._frames:
+                    await call.write(self._frames.popleft())
+        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+            # The reading half learns why.
+            return
+
+    def _take(self, frame: Any) -> None:
+        for answer in (*frame.producers_opened, *frame.acks, *frame.refusals):
+            self._tell(answer.producer, answer)
+        for joined in frame.joined:
+            if joined.queue and (receiver := self.receivers.get(joined.consumer)):
+                self._queues[joined.queue] = Queue(self, joined, receiver)
+                receiver.joined(self._queues[joined.queue])
+            self._tell(joined.consumer, joined)
+        for deliveries in frame.deliveries:
+            if queue := self._queues.get(deliveries.queue):
+                queue.receiver.delivered(queue, deliveries)
+        for settled in frame.settled:
+            if settled.stale and not settled.has_left and (queue := self._queues.get(settled.queue)):
+                queue.receiver.revoked(queue, settled.stale)
+            if answer := self.settling.pop(settled.id, None):
+                answer.set_result(None if settled.has_left else settled)
+        for left in frame.left:
+            self._queues.pop(left.queue, None)
+            self._tell(left.consumer, left)
+        for closed in frame.consumers_closed:
+            self._queues = {number: it for number, it in self._queues.items() if it.consumer != closed.consumer}
+            self._tell(closed.consumer, closed)
+
+    def _tell(self, number: int, answer: Any) -> None:
+        if listener := self.listeners.get(number):
+            listener(answer)
+
+
+class Queue:
+    """What a consumer gets from one topic, in one session."""
+
+    def __init__(self, session: Session, joined: Any, receiver: Receiver) -> None:
+        self.session, self.receiver = session, receiver
+        self.number: int = joined.queue
+        self.consumer: int = joined.consumer
+        self.topic: str = joined.topic
+        self._shared: tuple[Any, Any, asyncio.Future[Any]] | None = None
+
+    def settle(self, size: int = 0) -> tuple[Any, asyncio.Future[Any]]:
+        """A settlement to add to, and its answer: None where the queue has ended.
+
+        What has a size may be refused for it, and so goes by itself.
+        """
+        frame = self.session.frame(size)
+        if not size and self._shared and self._shared[0] is frame:
+            return self._shared[1:]
+        settle = frame.settles.add(queue=self.number, id=next(self.session.numbers))
+        answer = self.session.settling[settle.id] = asyncio.get_running_loop().create_future()
+        if not size:
+            self._shared = frame, settle, answer
+        return settle, answer
+
+    def make_room(self, messages: int) -> None:
+        credits = self.session.frame().credits
+        if credits and credits[-1].consumer == self.consumer:
+            credits[-1].messages += messages
+        else:
+            credits.add(consumer=self.consumer, messages=messages)

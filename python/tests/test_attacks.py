@@ -1,0 +1,69 @@
+"""A broker with TLS and tokens, and those who try what they may not."""
+
+import asyncio
+
+from danube_tasks import Client, Refused
+from danube_tasks.testing import local_broker
+from support import JOBS, Case, done
+
+RIGHTS = """
+namespaces: [eve, payments]
+topics:
+  - {name: /default/jobs, intent: task_queue}
+  - {name: /eve/jobs, intent: task_queue}
+  - {name: /payments/orders, intent: task_queue}
+roles: [{name: tenant, permissions: [Lookup, Produce, Consume, ReadPayload]}]
+bindings:
+  - {id: ann, principal: "service_account:ann", roles: [tenant], scope: namespace, resource: default}
+  - {id: eve, principal: "service_account:eve", roles: [tenant], scope: namespace, resource: eve}
+  - {id: submits, principal: "service_account:bob", roles: [producer], scope: namespace, resource: default}
+  - {id: works, principal: "service_account:wes", roles: [consumer], scope: namespace, resource: default}
+"""
+
+
+class Attacks(Case):
+    async def connect(self):
+        self.broker = await self.enterAsyncContext(local_broker("--auth-mode", "auto-tls"))
+        self.ca, admin = (self.broker.data_dir / "tls" / name for name in ("ca.pem", "bootstrap_admin.token"))
+        self.as_admin = ("--ca", str(self.ca), "--token-file", str(admin))
+        await self.apply(RIGHTS, *self.as_admin)
+        self.admin = await self.enterAsyncContext(Client(self.broker.url, ca=self.ca, token=admin.read_text))
+        self.client = await self.client_of("ann")
+
+    async def client_of(self, name):
+        token = await self.broker.ctl("security", "tokens", "issue", "--subject", name, *self.as_admin)
+        return await self.enterAsyncContext(Client(self.broker.url, ca=self.ca, token=token))
+
+    async def test_attack_33_reply_to_gives_no_right_a_guess_is_no_reply_and_the_first_one_counts(self):
+        puppet, bob = await self.puppet(), await self.client_of("bob")
+        task = await bob.submit("jobs", attributes={"x-danube-reply-to": "/payments/orders", "x-danube-correlation-id": "1"})
+        await puppet.take(1)
+        await self.until(task, "done")
+        self.assertEqual(await self.admin.tasks("/payments/orders"), [])
+        known = "1"
+        for _ in range(2):
+            asking = asyncio.create_task(self.client.request("jobs"))
+            ctx = await puppet.next()
+            await bob.submit("jobs-replies", "forged", attributes={"x-danube-correlation-id": known})
+            ctx.then(done)
+            self.assertEqual(await asking, "done")
+            known = ctx.attributes["x-danube-correlation-id"]
+
+    async def test_attack_34_nobody_sees_cancels_or_approves_a_foreign_tree(self):
+        eve, bob, wes = [await self.client_of(name) for name in ("eve", "bob", "wes")]
+        puppet = await self.puppet(wes)
+        task = await self.client.submit("jobs", root="run-7")
+        ctx = await puppet.next()
+        self.assertEqual(await eve.tasks(root="run-7"), [])
+        for foreign in (eve.cancel("run-7", JOBS), bob.cancel("run-7", JOBS), eve.get(task), eve.resume(task), wes.resume(task)):
+            with self.assertRaisesRegex(Refused, "lacks"):
+                await foreign
+        for name in ("run-7", task):
+            await eve.submit("/eve/jobs", root=name)
+            self.assertEqual(await eve.cancel(name), 0, "her own, of the same name")
+        await ctx.progress("undisturbed")
+
+    async def test_a_token_does_not_leave_the_machine_without_tls(self):
+        async with Client("http://192.0.2.1:6650", token="secret") as client:
+            with self.assertRaisesRegex(Refused, "use https://"):
+                await client.submit("jobs")

@@ -1,0 +1,36 @@
+"""The package speaks the contract as it is, and its examples run."""
+
+import os
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+from support import HOME, PATIENCE_S, protoc
+
+
+class Contract(unittest.TestCase):
+    def test_the_descriptors_are_those_of_the_broker(self):
+        shipped = HOME / "src/danube_tasks/contract.binpb"
+        made = shipped if os.environ.get("UPDATE_EXPECT") else Path(self.enterContext(tempfile.TemporaryDirectory())) / "made"
+        protoc(f"--descriptor_set_out={made}", "danube/api.proto", "danube/stream.proto", "danube/task.proto")
+        self.assertTrue(made.read_bytes() == shipped.read_bytes(), "run this once with UPDATE_EXPECT=1")
+
+
+class Examples(unittest.TestCase):
+    def lines(self, name):
+        ran = subprocess.run([sys.executable, HOME / "examples" / name], capture_output=True, text=True, timeout=PATIENCE_S)
+        self.assertEqual(ran.returncode, 0, ran.stderr)
+        return ran.stdout.splitlines()
+
+    def test_approval(self):
+        between = ["the worker is gone, and the broker crashes", "a person is asked: refund 120 EUR for order 7?"]
+        self.assertEqual(self.lines("approval.py"), ["assessing order 7", *between, "paid 120 EUR"])
+
+    def test_tool(self):
+        failed = "request /default/water_level@1 failed: KeyError: 'Atlantis'"
+        self.assertEqual(self.lines("tool.py"), ["the tool is not available", "362", failed])
+
+    def test_crawler(self):
+        self.assertRegex("".join(self.lines("crawler.py")), r"^(30 requests for 30 pages, at most [12] at a time){3}$")
