@@ -20,6 +20,8 @@ fn what_a_bench_made_is_gone_after_it() {
         &["consume", "--count", "50"],
         &["e2e", "--count", "50"],
         &["queue", "--count", "50"],
+        &["request", "--count", "50"],
+        &["request", "--count", "50", "--non-reliable"],
     ] {
         danube_ok(&[&["bench"], arguments, &at].concat());
         assert_eq!(state(), before, "{arguments:?}");

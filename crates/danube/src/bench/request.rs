@@ -1,0 +1,90 @@
+//! `danube bench request`: from a request to its reply, by way of a worker that answers at once.
+
+use super::drive::STALL_MAX;
+use super::load::{Extent, Load, Pace, Subject, fresh};
+use super::outlet::client;
+use super::process::Watch;
+use super::report::{Latencies, Report};
+use crate::failure::Failure;
+use crate::wire::{self, Wire};
+use danube_sdk::{Client, Error, Outcome, Task};
+use futures::future::try_join_all;
+use std::time::Instant;
+
+/// Ask a worker, and measure until its reply
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    pub subject: Subject,
+    #[command(flatten)]
+    extent: Extent,
+    #[command(flatten)]
+    load: Load,
+}
+
+/// Runs it and prints the report.
+///
+/// # Errors
+/// What the broker said, or that it cannot be reached.
+pub async fn run(arguments: Arguments) -> Result<(), Failure> {
+    let output = arguments.load.output;
+    // On a thread of the runtime: waking the program's first thread for each reply would be measured too.
+    tokio::spawn(measure(arguments)).await.expect("it does not panic")?.print(output)
+}
+
+async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Report, Failure> {
+    if subject.wire == Wire::Compatible {
+        return Err(Failure::usage("`bench request` needs --wire native"));
+    }
+    let subject = if subject.is_reliable() { subject } else { subject.with_intent("realtime") };
+    let topic = subject.make_topic().await?;
+    let replies = subject.with_intent("realtime").make_topic().await?;
+    let topics @ (topic, _) = (topic.as_str(), replies.as_str());
+    let failed = |error| wire::failure(&format!("no reply on topic `{topic}`"), &error);
+
+    let echo = |task: Task| async move { Ok(Outcome::Reply(task.payload().clone())) };
+    let worker = client(&subject, topic).await?.worker(topic, &fresh("bench"));
+    let worker = worker.concurrency(load.in_flight).start(echo).await.map_err(failed)?;
+    let mut callers = Vec::new();
+    for index in 0..load.connections {
+        callers.extend(vec![client(&subject, topic).await?; load.in_flight_of(index)]);
+    }
+    call(&callers, topics, &load, &Pace::of_count(load.warm_up)).await.map_err(failed)?;
+
+    let (watch, started) = (Watch::start(subject.process())?, Instant::now());
+    let latencies =
+        call(&callers, topics, &load, &Pace::starting_now(extent)).await.map_err(failed)?;
+    let (elapsed, usage) = (started.elapsed(), watch.and_then(Watch::end));
+    worker.close(STALL_MAX).await;
+    Ok(Report {
+        setting: format!("{}, over {topic}", super::echo::setting(&load)),
+        size: load.size,
+        messages: latencies.count(),
+        latencies,
+        latency_of: "request to reply",
+        elapsed,
+        usage,
+        ..Report::new("request")
+    })
+}
+
+/// Each caller makes one request after the other.
+async fn call(
+    callers: &[Client],
+    (topic, replies): (&str, &str),
+    load: &Load,
+    pace: &Pace,
+) -> Result<Latencies, Error> {
+    let calling = callers.iter().map(|caller| async move {
+        let (mut latencies, payload) = (Latencies::new(), load.payload());
+        while pace.take().is_some() {
+            let asked = Instant::now();
+            caller.request_reply(topic, replies, payload.clone(), None, STALL_MAX).await?;
+            latencies.record(asked.elapsed());
+        }
+        Ok::<_, Error>(latencies)
+    });
+    let mut all = Latencies::new();
+    try_join_all(calling).await?.iter().for_each(|each| all.add(each));
+    Ok(all)
+}
