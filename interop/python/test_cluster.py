@@ -114,10 +114,6 @@ class Secured(test_secured.Secured):
                     await within("an answer", call(b""))
             self.assertEqual(refused.exception.code(), grpc.StatusCode.UNAUTHENTICATED)
 
-    async def test_attack_an_administrator_cannot_become_a_broker(self):
-        with self.assertRaisesRegex(AssertionError, "by which brokers know each other"):
-            await self.cluster.ctl("security", "tokens", "issue", "--subject", "danube-broker")
-
 
 class Owners(ClusterTestCase):
     async def test_an_owner_that_is_killed_and_comes_back_is_not_missed(self):

@@ -168,12 +168,16 @@ impl Broker {
         connections::check().map_err(StartError::Options)?;
         let listeners = Listeners::bind(&options).await?;
         make_dir(&options.data_dir)?;
-        let (mut listeners, mut raft) = (listeners, None);
+        let (mut listeners, mut raft, mut brokers) = (listeners, None, None);
         let meta = match (&options.cluster, listeners.raft.take()) {
             (Some(cluster), Some(listener)) => {
                 raft = Some((cluster, cluster::raft_address(&options, &listener)?));
                 let doors = [&listeners.broker, &listeners.http];
-                Joining { options: &options, cluster, listener, doors }.open(&mut progress).await?
+                let links = cluster::Links::new(&options, cluster).map_err(StartError::Options)?;
+                let brokers = brokers.insert(cluster::Brokers::new(links));
+                Joining { options: &options, cluster, brokers, listener, doors }
+                    .open(&mut progress)
+                    .await?
             }
             _ => Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?,
         };
@@ -202,7 +206,7 @@ impl Broker {
         if options.cluster.is_none() && meta.view().level() < TASKS_LEVEL {
             meta.propose(UseTasks {}, Clock::wall()).await?;
         }
-        let context = Context::start(options, meta, store, Some(disk), incarnation);
+        let context = Context::start(options, meta, store, Some(disk), incarnation, brokers);
         let addresses = listeners.addresses;
         context.set_addresses(addresses, url);
         cluster::start(&context.topics);
@@ -261,6 +265,8 @@ impl Broker {
         self.serve_at(
             doors::tell_callers(router, at),
             doors::may_be_read(self.context.options.security.open_metrics),
+            // A browser that is asked for a certificate asks its user.
+            TlsServer::config,
             listeners.http,
             for_http,
         );
@@ -286,7 +292,12 @@ impl Broker {
         here: SocketAddr,
     ) {
         let router = doors::tell_strangers(routes, here, self.addresses());
-        self.serve_at(router, |_, _| false, listener, seats);
+        let tls = if self.context.brokers.is_some() {
+            TlsServer::mutual_config
+        } else {
+            TlsServer::config
+        };
+        self.serve_at(router, |_, _| false, tls, listener, seats);
     }
 
     /// `may_be_read` says what is served without TLS where TLS is spoken.
@@ -294,11 +305,12 @@ impl Broker {
         &mut self,
         router: axum::Router,
         may_be_read: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
+        tls: fn(&TlsServer) -> Arc<tokio_rustls::rustls::ServerConfig>,
         listener: TcpListener,
         seats: &Arc<Seats>,
     ) {
         let security = &self.context.options.security;
-        let tls = security.tls.as_ref().map(TlsServer::config);
+        let tls = security.tls.as_ref().map(tls);
         let router = match &tls {
             Some(_) => doors::tell_the_exposed(router, security.authority.as_deref(), may_be_read),
             None => router,

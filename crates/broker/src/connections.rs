@@ -154,15 +154,15 @@ impl Connections {
 }
 
 impl Seats {
-    /// Those for other brokers, who bring a token of their own where one is asked for.
-    pub(crate) fn of_brokers() -> Arc<Seats> {
+    /// Those for other brokers, who have to prove it in time where the cluster is secured.
+    pub(crate) fn of_brokers(is_secured: bool) -> Arc<Seats> {
         Arc::new(Seats {
             name: "raft",
             max: BROKERS_MAX,
             free: Arc::new(Semaphore::new(BROKERS_MAX)),
             refused: AtomicU64::new(0),
-            wants_token: false,
-            strangers_max: BROKERS_MAX,
+            wants_token: is_secured,
+            strangers_max: if is_secured { BROKERS_MAX / PART } else { BROKERS_MAX },
             strangers: Mutex::default(),
             failures: Failures::default(),
             peers: Arc::default(),
@@ -248,7 +248,12 @@ impl Door {
         let Door { incoming, seats, handshakes } = self;
         let Some(handshakes) = handshakes else {
             let Arrived { stream, from, stranger, seat } = accept(incoming, seats).await;
-            return Seated::new(Either::Left(stream), Peer::new(from, false), stranger, seat);
+            return Seated::new(
+                Either::Left(stream),
+                Peer::new(from, false, Vec::new()),
+                stranger,
+                seat,
+            );
         };
         loop {
             tokio::select! {

@@ -54,8 +54,9 @@ impl Context {
         store: Store,
         disk: Option<Arc<AwayDisk>>,
         incarnation: Incarnation,
+        brokers: Option<crate::cluster::Brokers>,
     ) -> Arc<Context> {
-        let node = Node::new(options, meta, store, incarnation);
+        let node = Node::new(options, meta, store, incarnation, brokers);
         let topics = Topics::new(Schemas::new(node));
         reconcile::start(&topics);
         topics.start_unloading();

@@ -88,6 +88,7 @@ impl Node {
         meta: Meta,
         store: Store,
         incarnation: Incarnation,
+        brokers: Option<Brokers>,
     ) -> Node {
         Node {
             defaults: options.defaults(),
@@ -98,8 +99,7 @@ impl Node {
                 options.security.tokens.is_some(),
             ),
             quotas: Arc::new(Quotas::new(options.security.quota)),
-            // What can be wrong with it was found when the catalog was opened.
-            brokers: options.cluster.as_ref().and_then(|_| Brokers::new(&options).ok()),
+            brokers,
             options,
             audit: Audit::default(),
             storage: Arc::default(),

@@ -9,11 +9,12 @@ use crate::clock::Clock;
 use crate::guard::{Connected, Quotas};
 use danube_catalog::security::Principal;
 use danube_core::{ConsumerId, Fault, ProducerId, SubscriptionName, TopicId, WallMs};
+use danube_keys::CertificateDer;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use tonic::codegen::http::{HeaderMap, Request, header};
 
@@ -105,6 +106,8 @@ pub(crate) struct Peer(Arc<Known>);
 struct Known {
     address: SocketAddr,
     is_exposed: bool,
+    certificates: Vec<CertificateDer<'static>>,
+    is_broker: AtomicBool,
     since: WallMs,
     wire: AtomicU8,
     /// What it calls itself.
@@ -130,10 +133,16 @@ impl fmt::Debug for Peer {
 
 impl Peer {
     /// `is_exposed`: it came without TLS to an address that speaks it.
-    pub(crate) fn new(address: SocketAddr, is_exposed: bool) -> Peer {
+    pub(crate) fn new(
+        address: SocketAddr,
+        is_exposed: bool,
+        certificates: Vec<CertificateDer<'static>>,
+    ) -> Peer {
         Peer(Arc::new(Known {
             address,
             is_exposed,
+            certificates,
+            is_broker: AtomicBool::new(false),
             since: Clock::wall(),
             wire: AtomicU8::new(Wire::Silent as u8),
             client: OnceLock::new(),
@@ -171,9 +180,24 @@ impl Peer {
         self.0.principal.get().map_or("", Connected::name)
     }
 
-    /// Whether a call has brought a good token.
+    /// What it has shown in TLS: it has the key of the first, which may be anybody's work.
+    pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.0.certificates
+    }
+
+    /// Whether it has proved to be a broker of this cluster.
+    pub(crate) fn is_broker(&self) -> bool {
+        self.0.is_broker.load(Relaxed)
+    }
+
+    /// Notes that it has. Its connection counts for none of the clients whose calls it hands on.
+    pub(crate) fn calls_as_broker(&self) {
+        self.0.is_broker.store(true, Relaxed);
+    }
+
+    /// Whether a call has brought a good token, or a broker calls.
     pub(crate) fn is_known(&self) -> bool {
-        self.0.principal.get().is_some()
+        self.0.principal.get().is_some() || self.is_broker()
     }
 
     /// Notes whom the token of a call names. The connection counts for who was the first.
@@ -283,7 +307,7 @@ mod tests {
     use super::*;
 
     fn peer() -> Peer {
-        Peer::new("10.0.0.7:4711".parse().expect("an address"), false)
+        Peer::new("10.0.0.7:4711".parse().expect("an address"), false, Vec::new())
     }
 
     #[test]

@@ -5,20 +5,26 @@
 //!
 //! Law: it accepts every input.
 
-use crate::token::TokenKey;
+use crate::{BrokerTrust, ClusterSecret, TokenKey};
 use danube_core::ids::WallMs;
 use jsonwebtoken::{Algorithm, Header};
 use std::sync::LazyLock;
 
 static KEY: LazyLock<TokenKey> =
     LazyLock::new(|| TokenKey::new(&vec![7; 32].into()).expect("long enough"));
+static TRUST: LazyLock<BrokerTrust> = LazyLock::new(|| {
+    let authority = ClusterSecret::generate().authority().certificate(NOW);
+    BrokerTrust::new(authority.as_bytes(), KEY.clone()).expect("a certificate")
+});
 const NOW: WallMs = WallMs(1_700_000_000_000);
 
-/// Bytes as a token that somebody sends, then as the claims of one that was signed.
+/// Bytes as a token, an introduction and a certificate that somebody sends, then as the claims of a token that was signed.
 pub fn token(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         assert!(KEY.verify(text, NOW).is_err(), "nobody has signed it");
+        assert!(TRUST.check(&[bytes.into()], text, NOW).is_err());
     }
+    assert!(TRUST.check(&[bytes.into()], &TRUST.introduction("broker"), NOW).is_err());
     let Ok(claims) = serde_json::from_slice::<serde_json::Value>(bytes) else { return };
     let header = Header::new(Algorithm::HS256);
     let Ok(signed) = jsonwebtoken::encode(&header, &claims, KEY.encoding()) else { return };
@@ -34,7 +40,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_corpus_and_changed_copies_of_it_do_no_harm() {
+    fn attack_39_the_corpus_and_changed_copies_of_it_do_no_harm() {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/token");
         let mut count = 0;
         for file in std::fs::read_dir(corpus).expect("the corpus is there") {

@@ -14,9 +14,11 @@ pub mod fuzzing;
 mod token;
 
 pub use audit::{AuditEntry, AuditLine, Chain, ChainError};
-pub use certificate::{Authority, Certificate, CertificateError, Pem, TlsServer, expiry};
+pub use certificate::{
+    Authority, BrokerTrust, Certificate, CertificateError, NoBroker, Pem, TlsServer, expiry,
+};
 pub use cluster::{CLUSTER_SECRET_LEN_MIN, ClusterSecret, ClusterSecretError};
-pub use rustls::pki_types::ServerName;
+pub use rustls::pki_types::{CertificateDer, ServerName};
 pub use token::{
     Issued, SECRET_LEN_MIN, TOKEN_LEN_MAX, TokenError, TokenKey, TokenKeyError, TokenOf,
 };

@@ -269,9 +269,16 @@ async fn form(
             continue;
         } else {
             let mut answers = Vec::with_capacity(cluster.seeds.len());
+            let mut trouble = None;
             for seed in &cluster.seeds {
                 let answer = timeout(LOOK_TIMEOUT, cluster.ask::<Who>((None, seed), Ask::Who, &[]));
-                answers.push(answer.await.ok().and_then(Result::ok).and_then(Result::ok));
+                let answer = answer.await.ok();
+                if let Some(Err(unsent)) = &answer
+                    && !unsent.is_refused
+                {
+                    trouble = Some(unsent.why.clone());
+                }
+                answers.push(answer.and_then(Result::ok).and_then(Result::ok));
             }
             match next(cluster.node, &cluster.seeds, &answers) {
                 Next::Found(members) => {
@@ -286,7 +293,10 @@ async fn form(
                         Err(unsent) => tell(unsent.why),
                     }
                 }
-                Next::Wait(why) => tell(why),
+                Next::Wait(why) => tell(match trouble {
+                    Some(trouble) => format!("{why}: {trouble}"),
+                    None => why,
+                }),
             }
         }
         // Whoever takes this node in is heard at once.

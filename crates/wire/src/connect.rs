@@ -39,6 +39,8 @@ pub struct Connector {
     pub connect_timeout: Duration,
     /// How often an idle connection is probed, so that a peer that vanished is noticed.
     pub keep_alive: Duration,
+    /// What a broker says with each call to another one; no client has that.
+    pub introduction: Option<Arc<MetadataValue<Ascii>>>,
 }
 
 /// What makes a connection a secured one. Without any of it addresses are taken as they are.
@@ -102,7 +104,7 @@ pub enum Cause {
 
 /// `channel`, over which each call says who `token` is. For who has a way of his own to the broker.
 pub fn over(channel: transport::Channel, token: Option<Token>) -> Channel {
-    InterceptedService::new(channel, Authorization(token))
+    InterceptedService::new(channel, Authorization { token, introduction: None })
 }
 
 impl Default for Connector {
@@ -112,6 +114,7 @@ impl Default for Connector {
             credentials: Credentials::default(),
             connect_timeout: Duration::from_secs(5),
             keep_alive: Duration::from_secs(20),
+            introduction: None,
         }
     }
 }
@@ -129,7 +132,8 @@ impl Connector {
                 Cause::Broken(why) => ConnectError::Unreachable { url, why },
             }
         })?;
-        Ok(over(channel, self.credentials.token.clone()))
+        let (token, introduction) = (self.credentials.token.clone(), self.introduction.clone());
+        Ok(InterceptedService::new(channel, Authorization { token, introduction }))
     }
 
     /// Whether `url` and the credentials can be used, as far as that shows without connecting.
@@ -284,13 +288,19 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Adds the token, if there is one, to each call.
+/// Adds to each call who makes it.
 #[derive(Debug, Clone)]
-pub struct Authorization(Option<Token>);
+pub struct Authorization {
+    token: Option<Token>,
+    introduction: Option<Arc<MetadataValue<Ascii>>>,
+}
 
 impl Interceptor for Authorization {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
+        if let Some(introduction) = self.introduction.as_deref() {
+            request.metadata_mut().insert(crate::peer::HANDED_ON, introduction.clone());
+        }
+        if let Some(token) = &self.token {
             request.metadata_mut().insert("authorization", token.header()?);
         }
         Ok(request)

@@ -23,8 +23,10 @@ pub const LETTER_LEN_MAX: usize = 64 << 20;
 /// Names, beside the answer to a lookup, where the brokers of the cluster are, with commas between them.
 pub const BROKERS: &str = "x-danube-brokers";
 
-/// Says that a call was handed on by another broker.
-const HANDED_ON: &str = "x-danube-handed-on";
+/// The address of the client whose call was handed on.
+pub const CLIENT_ADDRESS: &str = "x-danube-client-address";
+/// Says that a call comes from another broker; in a secured cluster it has the introduction of that one.
+pub const HANDED_ON: &str = "x-danube-handed-on";
 /// Says in an answer that the broker does not serve the topic.
 const NOT_HERE: &str = "x-danube-not-here";
 /// Says at the end of a consumer's stream that another one has taken its place.
@@ -109,11 +111,6 @@ pub struct Inspected {
 
 fn mark(metadata: &mut MetadataMap, name: &'static str) {
     metadata.insert(name, tonic::metadata::MetadataValue::from_static("1"));
-}
-
-/// Marks a call that is handed on.
-pub fn hand_on(metadata: &mut MetadataMap) {
-    mark(metadata, HANDED_ON);
 }
 
 /// Whether another broker has handed a call on.

@@ -4,7 +4,6 @@
 //! that makes one can go while such a one is left.
 
 use crate::clock::Clock;
-use crate::cluster::BROKER;
 use crate::context::Context;
 use crate::guard::Caller;
 use crate::rights;
@@ -133,11 +132,6 @@ pub(super) async fn issue_token(
         kind => kind,
     };
     let principal = rights::principal(kind, &request.subject)?;
-    if principal.name.as_str() == BROKER {
-        return Err(Fault::invalid(format!(
-            "`{BROKER}` is the name by which brokers know each other; choose another subject"
-        )));
-    }
     let ttl_s = if request.ttl_seconds == 0 { TTL_S } else { request.ttl_seconds };
     let now = Clock::wall();
     // One of the second in which the others were revoked would be taken for one of them.

@@ -7,26 +7,27 @@
 //! Law: a call is answered or refused within its time, and so many wait at most. One whose broker died under it is made
 //! again, so that a message may come twice, and never not at all.
 
+use super::Links;
+use super::letters::Gate;
 use super::load::Meter;
 use crate::guard::{self, Names};
 use crate::node::Node;
-use crate::options::BrokerOptions;
+use crate::peer::Peer;
 use crate::storage::CUT_OFF;
+use crate::topics::Topics;
 use bytes::Bytes;
 use danube_catalog::access::{Access, Resource};
 use danube_catalog::{Catalog, Topic};
 use danube_core::{Fault, NodeId, TopicName};
-use danube_wire::connect::{Channel, Connector};
 use danube_wire::limit::REQUEST_LEN_MAX;
-use danube_wire::peer::{hand_on, not_here, was_handed_on, was_not_here};
+use danube_wire::peer::{CLIENT_ADDRESS, not_here, was_handed_on, was_not_here};
 use danube_wire::status::to_status;
 use danube_wire::unary::{Client, Message, Outgoing, decode};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::error::Error;
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -55,8 +56,9 @@ const HANDED_ON: [&str; 4] = ["authorization", "traceparent", "tracestate", "x-d
 
 /// The way to the other brokers' clients' ports.
 pub(crate) struct Brokers {
-    connector: Connector,
-    channels: Mutex<HashMap<String, Channel>>,
+    pub(crate) links: Arc<Links>,
+    /// This broker, once it has started; others call it before.
+    pub(super) started: Arc<OnceLock<Weak<Topics>>>,
     held: Semaphore,
     /// For what this broker reports to them.
     pub(super) meter: Meter,
@@ -78,29 +80,31 @@ pub(crate) enum Place {
 }
 
 impl Brokers {
-    /// # Errors
-    /// A sentence: a certificate cannot be read.
-    pub(crate) fn new(options: &BrokerOptions) -> Result<Brokers, String> {
-        let connector = super::for_clients(options)?;
-        Ok(Brokers {
-            connector,
-            channels: Mutex::default(),
+    pub(crate) fn new(links: Links) -> Brokers {
+        Brokers {
+            links: Arc::new(links),
+            started: Arc::default(),
             held: Semaphore::new(HELD_MAX),
             meter: Meter::default(),
+        }
+    }
+
+    /// For what only brokers may call.
+    pub(super) fn gate(&self) -> Gate {
+        let (links, started) = (Arc::clone(&self.links), Arc::clone(&self.started));
+        Arc::new(move |call, request| {
+            let peer = request.extensions().get();
+            links.admit(request.headers(), peer).inspect_err(|fault| {
+                if let Some(topics) = started.get().and_then(Weak::upgrade) {
+                    guard::turned_away(&topics, call, peer, fault);
+                }
+            })
         })
     }
 
     /// A client of the broker at `url`.
     pub(super) async fn client(&self, url: &str) -> Result<Client, Status> {
-        let known = self.channels.lock().get(url).cloned();
-        let channel = match known {
-            Some(channel) => channel,
-            None => {
-                let made = self.connector.connect(url).await;
-                let made = made.map_err(|error| lost(&error.to_string()))?;
-                self.channels.lock().entry(url.to_owned()).or_insert(made).clone()
-            }
-        };
+        let channel = self.links.to(url).await.map_err(|error| lost(&error.to_string()))?;
         Ok(Client::new(channel).max_decoding_message_size(ANSWER_LEN_MAX))
     }
 }
@@ -154,7 +158,7 @@ impl Place {
 }
 
 /// What belongs to a call, handed on.
-pub(super) fn carried(metadata: &MetadataMap) -> MetadataMap {
+pub(super) fn carried(metadata: &MetadataMap, extensions: &Extensions) -> MetadataMap {
     let mut carried = MetadataMap::new();
     for entry in metadata.iter() {
         if let KeyAndValueRef::Ascii(key, value) = entry
@@ -163,7 +167,10 @@ pub(super) fn carried(metadata: &MetadataMap) -> MetadataMap {
             carried.insert(key.clone(), value.clone());
         }
     }
-    hand_on(&mut carried);
+    match extensions.get::<Peer>().and_then(|peer| peer.address().ip().to_string().parse().ok()) {
+        Some(address) => carried.insert(CLIENT_ADDRESS, address),
+        None => carried.remove(CLIENT_ADDRESS),
+    };
     carried
 }
 
@@ -174,6 +181,8 @@ pub(crate) type Answer<'a, T> = BoxFuture<'a, Result<Response<T>, Status>>;
 trait Call: Send + Sync {
     /// The topic that it is about.
     fn about(&self, view: &Catalog) -> Option<TopicName>;
+    /// The topic on which it takes a right.
+    fn named(&self, view: &Catalog) -> Option<TopicName>;
     /// What came beside its message.
     fn beside(&self) -> (&MetadataMap, &Extensions);
     /// The same call for another broker.
@@ -197,7 +206,7 @@ impl<R: Clone + Outgoing + 'static> Kept<R> {
 
     fn forwarded(&self) -> Request<Box<dyn Outgoing>> {
         let mut request = Request::new(Box::new(self.message.clone()) as Box<dyn Outgoing>);
-        *request.metadata_mut() = carried(&self.metadata);
+        *request.metadata_mut() = carried(&self.metadata, &self.extensions);
         request
     }
 }
@@ -219,6 +228,10 @@ where
 {
     fn about(&self, view: &Catalog) -> Option<TopicName> {
         guard::topic_of(&self.kept.message, view)
+    }
+
+    fn named(&self, view: &Catalog) -> Option<TopicName> {
+        guard::topic_named(&self.kept.message, view)
     }
 
     fn beside(&self) -> (&MetadataMap, &Extensions) {
@@ -280,7 +293,7 @@ fn route<'a>(
         let until = Instant::now() + HOLD;
         let (view, (metadata, extensions)) = (node.meta.view(), call.beside());
         if let Some(name) = call.about(&view).filter(|name| view.topic(name).is_none())
-            && guard::known(node, metadata, extensions).is_ok()
+            && guard::is_known(node, metadata, extensions)
         {
             node.learn_of(&name).await;
         }
@@ -292,6 +305,13 @@ fn route<'a>(
                 Some(name) => Place::of(node, &view, name, access.call),
                 None => Place::Here,
             };
+            // Who has no right there is refused here, as if there were no such topic, and is never held.
+            let may = |name: &TopicName| {
+                guard::may_ask(node, &view, call.beside(), access.permission, name)
+            };
+            let about = about.filter(|_| {
+                place == Place::Here || call.named(&view).is_some_and(|name| may(&name))
+            });
             drop(view);
             let why = match (place, about) {
                 (Place::Here, about) | (_, about @ None) => {
@@ -321,7 +341,6 @@ fn route<'a>(
                     return Err(status);
                 }
                 (Place::There(owner, url), Some(name)) => {
-                    guard::known(node, metadata, extensions).map_err(|it| to_status(&it))?;
                     let answer = async {
                         let mut client = brokers.client(&url).await?;
                         client.forward(access.call, call.forwarded()).await
@@ -358,7 +377,11 @@ where
     R: Outgoing + Clone + 'static,
     T: Message + Default,
 {
-    let Some(brokers) = node.brokers.as_ref().filter(|_| !was_handed_on(request.metadata())) else {
+    let asks_all = || {
+        !was_handed_on(request.metadata())
+            && guard::is_known(node, request.metadata(), request.extensions())
+    };
+    let Some(brokers) = node.brokers.as_ref().filter(|_| asks_all()) else {
         return here(request).await;
     };
     let (metadata, extensions, asked) = request.into_parts();

@@ -42,7 +42,7 @@ pub(super) async fn serve(
             .route("/healthz", get(|| async { "ok\n" }))
             .route("/readyz", get(move || async move { refuse_http(&ready) }))
             .fallback(move |request: Request| answer(rest.clone(), raft.clone(), request));
-        let door = Door::new(copy, &Seats::of_brokers(), tls.map(TlsServer::config));
+        let door = Door::new(copy, &Seats::of_brokers(false), tls.map(TlsServer::config));
         let over = over.clone().cancelled_owned();
         tokio::spawn(async move {
             let router = server().add_routes(Routes::from(router));

@@ -14,6 +14,7 @@ mod failover;
 pub(crate) mod gateway;
 pub(crate) mod inspect;
 mod letters;
+mod links;
 pub(crate) mod load;
 mod lobby;
 pub(crate) mod peers;
@@ -23,7 +24,7 @@ pub(crate) mod transfer;
 mod watch;
 
 pub(crate) use gateway::Brokers;
-pub(crate) use letters::BROKER;
+pub(crate) use links::{Links, no_broker};
 pub(crate) use recover::fence;
 pub(crate) use watch::back;
 
@@ -36,7 +37,6 @@ use danube_catalog::BrokerAddresses;
 use danube_catalog::change::{LEVEL, RegisterBroker};
 use danube_core::{Fault, NodeId};
 use danube_meta::{Meta, MetaOptions, Waiting};
-use danube_wire::connect::{Connector, Credentials, Token};
 use futures::FutureExt;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -44,10 +44,6 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch as watched;
 
-/// How long another broker may take to accept a connection: it is near, or away.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often an idle connection to another broker is probed.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// Numbers of brokers are whole numbers for every client.
 const NODE_BITS: u32 = 53;
 /// Pause before work in the background is tried again.
@@ -55,9 +51,8 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Starts what a broker of a cluster does by itself, until it stops.
 pub(crate) fn start(topics: &Arc<Topics>) {
-    if topics.brokers.is_none() {
-        return;
-    }
+    let Some(brokers) = &topics.brokers else { return };
+    brokers.started.get_or_init(|| Arc::downgrade(topics));
     let of = || Arc::clone(topics);
     for work in [
         watch::run(of()).boxed(),
@@ -80,6 +75,7 @@ async fn blocking<T: Send + 'static>(
 pub(crate) struct Joining<'a> {
     pub(crate) options: &'a BrokerOptions,
     pub(crate) cluster: &'a ClusterOptions,
+    pub(crate) brokers: &'a Brokers,
     /// Where other brokers connect.
     pub(crate) listener: TcpListener,
     /// Where clients and probes do, who hear what it waits for.
@@ -92,12 +88,11 @@ impl Joining<'_> {
         self,
         progress: &mut (impl FnMut(String) + Send),
     ) -> Result<Meta, StartError> {
-        let Joining { options, cluster, listener, doors } = self;
+        let Joining { options, cluster, brokers, listener, doors } = self;
         let address = raft_address(options, &listener)?;
-        let connector = connector(options, "danube-catalog").map_err(StartError::Options)?;
         let raft = address.clone();
         let (tell, mut told) = watched::channel(None::<Waiting>);
-        let serve = letters::serve(listener, options.security.clone())?;
+        let serve = letters::serve(listener, options.security.tls.clone(), brokers.gate())?;
         let joining = danube_meta::ClusterOptions {
             // Never that of a broker which is alone.
             new_node: NodeId(random() >> (u64::BITS - NODE_BITS) | 2),
@@ -105,7 +100,7 @@ impl Joining<'_> {
             address,
             seeds: cluster.seeds.clone(),
             waits: cluster.join,
-            peers: Arc::new(letters::Letters::new(connector)),
+            peers: Arc::new(letters::Letters(Arc::clone(&brokers.links))),
             serve,
             tell: Box::new(move |waiting| drop(tell.send_replace(Some(waiting)))),
         };
@@ -162,9 +157,8 @@ pub(crate) fn raft_address(
 ) -> Result<String, StartError> {
     let bound = listener.local_addr();
     let bound = bound.map_err(|error| StartError::Options(error.to_string()))?;
-    let host = options.advertised_addr.as_deref().and_then(|at| at.rsplit_once(':'));
-    match host {
-        Some((host, _)) => Ok(format!("{host}:{}", bound.port())),
+    match advertised_host(options) {
+        Some(host) => Ok(format!("{host}:{}", bound.port())),
         None if bound.ip().is_unspecified() => Err(StartError::Options(format!(
             "other brokers cannot connect to {bound}, which means any address; say where this one is with \
              --advertised-addr HOST:PORT"
@@ -173,26 +167,9 @@ pub(crate) fn raft_address(
     }
 }
 
-/// How this broker connects to others: as they ask of everybody, and with a token of its own where they ask for one.
-fn connector(options: &BrokerOptions, client: &'static str) -> Result<Connector, String> {
-    let security = &options.security;
-    let ca = security.authority.as_ref().map(|path| {
-        std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
-    });
-    let token = security
-        .tokens
-        .clone()
-        .map(|key| Token::renewed(move || Ok(letters::token(&key, Clock::wall()))));
-    let credentials =
-        Credentials { tls: security.tls.is_some(), ca: ca.transpose()?, identity: None, token };
-    Ok(Connector { client, credentials, connect_timeout: CONNECT_TIMEOUT, keep_alive: KEEP_ALIVE })
-}
-
-/// The same with the token of whoever calls.
-pub(crate) fn for_clients(options: &BrokerOptions) -> Result<Connector, String> {
-    let connector = connector(options, "danube-gateway")?;
-    let credentials = Credentials { token: None, ..connector.credentials };
-    Ok(Connector { credentials, ..connector })
+fn advertised_host(options: &BrokerOptions) -> Option<&str> {
+    let (host, _) = options.advertised_addr.as_deref()?.rsplit_once(':')?;
+    host.rsplit("://").next()
 }
 
 /// A number that nobody else has made.

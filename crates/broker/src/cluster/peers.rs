@@ -4,7 +4,6 @@
 //! Law: where tokens are asked for, only brokers are answered; and no call outlasts the broker that it went to.
 
 use super::{copies, inspect, letters, load, transfer};
-use crate::clock::Clock;
 use crate::node::Node;
 use crate::topics::Topics;
 use danube_core::{Fault, NodeId};
@@ -33,11 +32,12 @@ pub(crate) fn serve(topics: &Arc<Topics>) -> axum::Router {
 
 fn route<R: Message + Default + 'static, T: Message + 'static>(
     topics: &Arc<Topics>,
-    path: &str,
+    path: &'static str,
     answer: fn(&Topics, R) -> BoxFuture<'_, Result<T, Fault>>,
 ) -> axum::Router {
+    let Some(brokers) = &topics.brokers else { return axum::Router::new() };
     let weak = Arc::downgrade(topics);
-    letters::route(path, topics.options.security.tokens.clone(), move |asked: R| {
+    letters::route(path, brokers.gate(), move |asked: R| {
         let topics = weak.upgrade();
         async move {
             let topics = topics.ok_or_else(|| Status::unavailable("the broker is stopping"))?;
@@ -60,14 +60,7 @@ pub(super) async fn call<R: Message + 'static, T: Message + Default + 'static>(
     let brokers = node.brokers.as_ref().ok_or_else(unknown)?;
     let url = node.meta.view().broker(to).map(|it| it.at.broker.clone()).ok_or_else(unknown)?;
     let answer = async {
-        let mut client = brokers.client(&url).await?;
-        let mut request = tonic::Request::new(message);
-        if let Some(key) = &node.options.security.tokens {
-            let token = format!("Bearer {}", letters::token(key, Clock::wall()));
-            let token = token.parse().map_err(|_| Status::internal("a token is no text"))?;
-            request.metadata_mut().insert("authorization", token);
-        }
-        client.call::<R, T>(path, request).await
+        brokers.client(&url).await?.call::<R, T>(path, tonic::Request::new(message)).await
     };
     let away = node.until(|view| view.broker(to).is_none_or(|it| it.away_since.is_some()));
     let why = tokio::select! {

@@ -10,11 +10,11 @@ use crate::context::Context;
 use crate::guard;
 use crate::topic::ConsumerStream;
 use bytes::Bytes;
+use danube_catalog::access::Permission;
 use danube_core::{ConsumerId, NodeId, TopicName};
 use danube_wire::delivery::Sent;
 use danube_wire::peer::{was_handed_on, was_replaced};
 use danube_wire::proto::danube::ReceiveRequest;
-use danube_wire::status::to_status;
 use danube_wire::unary::Outgoing;
 use futures::stream::{BoxStream, Stream, unfold};
 use futures::{StreamExt, ready};
@@ -79,28 +79,24 @@ struct Relay {
     has_ended: bool,
 }
 
-/// The messages that `request` asks for, if another broker has them.
-///
-/// # Errors
-/// `Unauthenticated`.
-pub(crate) fn relay(
-    context: &Arc<Context>,
-    request: &Request<ReceiveRequest>,
-) -> Result<Option<Messages>, Status> {
+/// The messages that `request` asks for, if another broker has them and the caller may.
+pub(crate) fn relay(context: &Arc<Context>, request: &Request<ReceiveRequest>) -> Option<Messages> {
     if context.brokers.is_none() || was_handed_on(request.metadata()) {
-        return Ok(None);
+        return None;
     }
     let view = context.meta.view();
     let topic = ConsumerId(request.get_ref().consumer_id).topic();
-    let Some((name, _)) = topic.and_then(|topic| view.topic_by_id(topic)) else { return Ok(None) };
-    if Place::of(context, &view, name, PATH) == Place::Here {
-        return Ok(None);
+    let (name, _) = view.topic_by_id(topic?)?;
+    let beside = (request.metadata(), request.extensions());
+    if Place::of(context, &view, name, PATH) == Place::Here
+        || !guard::may_ask(context, &view, beside, Permission::Consume, name)
+    {
+        return None;
     }
-    guard::known(context, request.metadata(), request.extensions()).map_err(|it| to_status(&it))?;
     let relay = Relay {
         context: Arc::clone(context),
         topic: name.clone(),
-        metadata: carried(request.metadata()),
+        metadata: carried(request.metadata(), request.extensions()),
         request: *request.get_ref(),
         open: None,
         until: Instant::now() + HOLD,
@@ -110,7 +106,7 @@ pub(crate) fn relay(
         let next = relay.next().await?;
         Some((next.map(Sent::Relayed), relay))
     });
-    Ok(Some(Messages::There(messages.boxed())))
+    Some(Messages::There(messages.boxed()))
 }
 
 impl Relay {

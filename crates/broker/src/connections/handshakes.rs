@@ -109,16 +109,17 @@ impl Handshakes {
 async fn greet(acceptor: TlsAcceptor, arrived: Arrived) -> Result<Seated, Failure> {
     let Arrived { stream, from, stranger, seat } = arrived;
     let mut first = [0];
-    let (pipe, is_exposed) = match stream.peek(&mut first).await {
-        Ok(1..) if first[0] != TLS => (Either::Left(stream), true),
+    let (pipe, peer) = match stream.peek(&mut first).await {
+        Ok(1..) if first[0] != TLS => (Either::Left(stream), Peer::new(from, true, Vec::new())),
         Ok(1..) => {
             let stream = BufReader::with_capacity(READ_LEN, stream);
             let encrypted = acceptor.accept(stream).await.map_err(|error| reason(&error))?;
-            (Either::Right(Box::new(encrypted)), false)
+            let shown = encrypted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+            (Either::Right(Box::new(encrypted)), Peer::new(from, false, shown))
         }
         _ => return Err(Failure::Closed),
     };
-    Ok(Seated::new(pipe, Peer::new(from, is_exposed), stranger, seat))
+    Ok(Seated::new(pipe, peer, stranger, seat))
 }
 
 fn reason(error: &io::Error) -> Failure {

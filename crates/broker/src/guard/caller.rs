@@ -105,9 +105,11 @@ mod tests {
         assert_eq!(Caller::of(&request, None).by(""), "unknown");
         assert_eq!(Caller::of(&request, None).by("danube-py"), "danube-py");
         request.metadata_mut().insert(ACTOR_HEADER, "ann".parse().expect("text"));
-        request
-            .extensions_mut()
-            .insert(Peer::new("10.0.0.7:4711".parse().expect("an address"), false));
+        request.extensions_mut().insert(Peer::new(
+            "10.0.0.7:4711".parse().expect("an address"),
+            false,
+            Vec::new(),
+        ));
         let caller = Caller::of(&request, None);
         assert_eq!(caller.by("danube-py"), "ann from 10.0.0.7");
         assert_eq!(Caller { name: None, ..caller }.by("\n"), "10.0.0.7");

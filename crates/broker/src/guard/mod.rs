@@ -19,6 +19,7 @@ pub(crate) use pass::Pass;
 pub(crate) use quota::{Connected, Quotas};
 
 use crate::clock::Clock;
+use crate::cluster::no_broker;
 use crate::node::Node;
 use crate::peer::Peer;
 use about::About;
@@ -29,7 +30,8 @@ use axum::http::request::Parts;
 use danube_catalog::Catalog;
 use danube_catalog::access::{self, Access, Permission, Resource};
 use danube_core::{Fault, FaultKind, TopicName};
-use danube_keys::{AuditEntry, TokenOf};
+use danube_keys::{AuditEntry, NoBroker, TokenOf};
+use danube_wire::peer::{CLIENT_ADDRESS, HANDED_ON};
 use danube_wire::status::{code_name, to_status};
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
@@ -118,8 +120,7 @@ pub(crate) async fn admit(
         }
     });
     let who = who.unwrap_or_default();
-    let from = peer.map(|peer| peer.address().ip().to_string());
-    let entry = || entry(node, access, who.as_ref(), from, on);
+    let entry = || entry(node, access.call, who.as_ref(), origin(headers, peer), on);
     match allowed {
         Ok(()) => {
             let entry = access.is_administration().then(entry);
@@ -191,7 +192,7 @@ async fn denied(node: &Node, entry: AuditEntry, fault: Fault) -> Fault {
 
 fn entry(
     node: &Node,
-    access: &Access,
+    call: &str,
     who: Option<&TokenOf>,
     from: Option<String>,
     on: &About,
@@ -201,7 +202,7 @@ fn entry(
         node: node.meta.node(),
         who: who.map(|who| who.principal.to_string()),
         from,
-        call: access.call.to_owned(),
+        call: call.to_owned(),
         on: on.to_string(),
         outcome: "ok".to_owned(),
         why: None,
@@ -222,24 +223,48 @@ fn ended(entry: AuditEntry, fault: Option<&Fault>) -> AuditEntry {
     }
 }
 
-/// The topic that a request is about, if it names one.
+/// The topic whose broker answers a request, if it names one.
 pub(crate) fn topic_of(request: &impl Names, view: &Catalog) -> Option<TopicName> {
+    topic_named(request, view).map(|name| request.answered_at(view).unwrap_or(name))
+}
+
+/// The topic that a request names.
+pub(crate) fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
     match request.about(view) {
-        Ok(About::Topic(name)) => request.answered_at(view).or(Some(name)),
+        Ok(About::Topic(name)) => Some(name),
         _ => None,
     }
 }
 
-/// Whether it is known who makes a call that another broker will answer, where anybody is asked.
-///
-/// # Errors
-/// `Unauthenticated`, with what is wrong.
-pub(crate) fn known(
+/// Whether it is known who makes a call, where anybody is asked.
+pub(crate) fn is_known(node: &Node, metadata: &MetadataMap, extensions: &Extensions) -> bool {
+    node.identify(metadata.as_ref(), extensions.get()).is_ok()
+}
+
+/// Whether a call is worth handing on. The owner decides for itself.
+pub(crate) fn may_ask(
     node: &Node,
-    metadata: &MetadataMap,
-    extensions: &Extensions,
-) -> Result<(), Fault> {
-    node.identify(metadata.as_ref(), extensions.get()).map(drop)
+    view: &Catalog,
+    (metadata, extensions): (&MetadataMap, &Extensions),
+    permission: Permission,
+    topic: &TopicName,
+) -> bool {
+    let may = |who: TokenOf| node.may(view, &who, permission, &About::Topic(topic.clone()));
+    node.identify(metadata.as_ref(), extensions.get()).is_ok_and(|who| who.is_none_or(may))
+}
+
+/// Writes down who has made a call that is for brokers.
+pub(crate) fn turned_away(node: &Node, call: &str, peer: Option<&Peer>, fault: &Fault) {
+    let from = peer.map(|peer| peer.address().ip().to_string());
+    node.audit.denied_meanwhile(ended(entry(node, call, None, from, &About::Cluster), Some(fault)));
+}
+
+/// Where the client of a call is. Only a broker is believed that it is elsewhere.
+fn origin(headers: &HeaderMap, peer: Option<&Peer>) -> Option<String> {
+    let peer = peer?;
+    let told = headers.get(CLIENT_ADDRESS).filter(|_| peer.is_broker());
+    let told = told.and_then(|address| address.to_str().ok()?.parse().ok());
+    Some(told.unwrap_or(peer.address().ip()).to_string())
 }
 
 impl Node {
@@ -249,6 +274,11 @@ impl Node {
     /// `Unauthenticated`, with what is wrong.
     fn identify(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<Option<TokenOf>, Fault> {
         let Some(key) = &self.options.security.tokens else { return Ok(None) };
+        if headers.contains_key(HANDED_ON) {
+            let brokers =
+                self.brokers.as_ref().ok_or_else(|| no_broker(NoBroker::NoCertificate))?;
+            brokers.links.admit(headers, peer)?;
+        }
         let who = key.verify(bearer(headers)?, Clock::wall());
         let who = who.map_err(|why| refused(&format!("the token is refused: {why}")))?;
         self.still_known(&self.meta.view(), &who)?;

@@ -38,7 +38,7 @@ impl Pass {
     /// Has the audit log know of `fault`. A stream that is read by others meanwhile does not wait for it.
     pub(super) fn refused(&self, node: &Node, on: &About, fault: Fault) -> Fault {
         let from = self.peer.as_ref().map(|peer| peer.address().ip().to_string());
-        let entry = super::entry(node, &SESSION, self.who.as_ref(), from, on);
+        let entry = super::entry(node, SESSION.call, self.who.as_ref(), from, on);
         node.audit.denied_meanwhile(super::ended(entry, Some(&fault)));
         fault
     }

@@ -20,6 +20,7 @@ use danube_wire::proto::danube_admin::topic_admin_client::TopicAdminClient;
 use danube_wire::proto::stream::stream_client::StreamClient;
 use danube_wire::proto::{control, danube_admin as admin, stream};
 use danube_wire::record;
+use danube_wire::unary::Message;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::body::Body;
@@ -96,7 +97,17 @@ impl House {
 
     /// What a call with an empty message is refused with before it has an answer.
     async fn call(&self, path: &'static str, authorization: Option<&str>) -> Option<Code> {
-        let mut request = Request::new(Body::new(axum::body::Body::from(vec![0; 5])));
+        self.call_with(path, authorization, &[]).await
+    }
+
+    async fn call_with(
+        &self,
+        path: &'static str,
+        authorization: Option<&str>,
+        message: &[u8],
+    ) -> Option<Code> {
+        let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+        let mut request = Request::new(Body::new(axum::body::Body::from(frame)));
         *request.method_mut() = Method::POST;
         *request.version_mut() = Version::HTTP_2;
         *request.uri_mut() = path.parse().expect("a path");
@@ -477,4 +488,91 @@ async fn attack_29_a_replay_writes_only_where_who_asks_for_it_may() {
     };
     let status = control.replay_dead_letters(house.request("ann", others)).await;
     assert_eq!(status.expect_err("another's").code(), Code::PermissionDenied);
+}
+
+#[tokio::test]
+async fn attack_21_guessed_ids_give_no_word_on_a_foreign_subscription() {
+    let house = House::open().await;
+    house.bind("eve", "admin", &Scope::parse("topic", "/default/hers").expect("well formed")).await;
+    let _theirs = Streams::open(&house, "root", LONG_MS).await;
+    let view = house.broker.context().meta.view();
+    let id = view.topic(&TopicName::parse(TOPIC).expect("well formed")).expect("made").id;
+    let consumer_id = danube_core::ConsumerId::derive(id, "root", "root").0;
+    let msg_id = Some(proto::MsgId { topic_name: TOPIC.into(), ..Default::default() });
+    // The other three begin with the same fields.
+    let word = proto::AckRequest { request_id: 1, msg_id, subscription_name: "root".into() }
+        .encode_to_vec();
+    let seek = admin::SeekSubscriptionRequest {
+        topic: TOPIC.into(),
+        subscription: "root".into(),
+        to_offset: Some(0),
+        to_timestamp_ns: None,
+    };
+    for (path, message) in [
+        ("/danube.ConsumerService/Ack", &word),
+        ("/danube.ConsumerService/Nack", &word),
+        ("/danube.ConsumerService/ExtendVisibility", &word),
+        ("/danube.ConsumerService/ReportProgress", &word),
+        (
+            "/danube.ConsumerService/ReceiveMessages",
+            &proto::ReceiveRequest { request_id: 1, consumer_id }.encode_to_vec(),
+        ),
+        ("/danube_admin.TopicAdmin/SeekSubscription", &seek.encode_to_vec()),
+    ] {
+        for (who, is_denied) in [("eve", true), ("root", false)] {
+            let code = house.call_with(path, Some(&house.bearer(who, LONG_MS)), message).await;
+            assert_eq!(code == Some(Code::PermissionDenied), is_denied, "{who}, {path}: {code:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn attack_30_a_manifest_with_one_foreign_topic_writes_nothing() {
+    let house = House::open().await;
+    house.bind("ann", "admin", &Scope::parse("topic", "/default/a/**").expect("well formed")).await;
+    let topic = |at| {
+        format!("{{name: /default/{}/t{at}, intent: realtime}}", if at == 7 { "b" } else { "a" })
+    };
+    let text = format!("topics: [{}]", (1..=9).map(topic).collect::<Vec<_>>().join(", "));
+    let files = vec![control::ManifestFile { name: "nine.yaml".into(), text }];
+    let apply = control::ApplyManifestRequest { files, ..Default::default() };
+    let made = || {
+        house
+            .broker
+            .context()
+            .meta
+            .view()
+            .topics()
+            .filter(|(name, _)| name.as_str().starts_with("/default/"))
+            .count()
+    };
+    let mut control = ControlClient::new(house.channel.clone());
+    let refused =
+        control.apply_manifest(house.request("ann", apply.clone())).await.expect_err("not hers");
+    assert_eq!((refused.code(), made()), (Code::PermissionDenied, 0));
+    control.apply_manifest(house.request("root", apply)).await.expect("may");
+    assert_eq!(made(), 9);
+}
+
+/// Requests are decoded, and the names in them parsed, before their token is looked at.
+#[tokio::test]
+async fn attack_39_whatever_a_stranger_sends_to_any_call_is_refused() {
+    let house = House::open().await;
+    let field = |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8], bytes].concat();
+    let mut messages =
+        vec![vec![0xff; 11], vec![0x7b; 10_000], [&[0x10][..], &[0xff; 9], &[1]].concat()];
+    for text in ["/", "//é-part-", "/a/b-part-99999999999999999999-dlq", "/**/**", "é@-1", "\0"] {
+        messages.extend((1..=3).map(|number| field(number, text.as_bytes())));
+        messages.push(field(2, &field(2, text.as_bytes())));
+    }
+    for access in CALLS.iter() {
+        for message in &messages {
+            let code = house.call_with(access.call, None, message).await;
+            assert!(
+                matches!(code, Some(Code::Unauthenticated | Code::Internal)),
+                "{} with {message:?}: {code:?}",
+                access.call
+            );
+        }
+    }
 }

@@ -63,7 +63,7 @@ impl ConsumerService for Rpc {
 
     unary!("ConsumerService", subscribe, subscribe::call, proto::ConsumerRequest => proto::ConsumerResponse);
     method!(receive_messages, proto::ReceiveRequest => Messages, |this, request| Box::pin(async move {
-        if let Some(messages) = relay(&this.context, &request)? {
+        if let Some(messages) = relay(&this.context, &request) {
             return Ok(Response::new(messages));
         }
         let was_handed_on = was_handed_on(request.metadata());

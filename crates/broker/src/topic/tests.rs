@@ -129,7 +129,7 @@ impl House {
             admin: options.broker_addr,
             http: options.http_addr,
         };
-        let context = Context::start(options, meta, store, None, Incarnation(1));
+        let context = Context::start(options, meta, store, None, Incarnation(1), None);
         context.set_addresses(addresses, "http://broker:6650".into());
         House { rpc: Rpc::new(Arc::clone(&context)), context, disk, _dir: dir }
     }

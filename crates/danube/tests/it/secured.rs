@@ -74,7 +74,7 @@ fn metric(node: &Node, series: &str) -> f64 {
 }
 
 #[test]
-fn a_first_start_makes_all_that_it_takes_and_the_next_keeps_it() {
+fn attack_38_a_first_start_makes_its_secrets_the_next_keeps_them_and_none_is_told() {
     let mut node = Node::start_with(&["--auth-mode", "auto-tls", "--log-level", "trace"]);
     let tls = node.data_dir().join("tls");
     let files = || {
@@ -118,11 +118,35 @@ fn a_first_start_makes_all_that_it_takes_and_the_next_keeps_it() {
     node.terminate();
     node.restart();
     assert_eq!(files(), made, "nothing was made anew");
-    // Attack 38.
+    let bearer = format!("Authorization: Bearer {}\r\n", token.trim());
+    let mut told = ask_with(connect(&at.http, &ca).expect("known"), "/metrics", &bearer);
+    assert!(told.contains("danube_tls_certificate_days_left"));
+    let secret = read_to_string(tls.join("cluster_ca.secret")).expect("there");
+    let (ca, wrong) = (tls.join("ca.pem").display().to_string(), format!("{}x", token.trim()));
+    let ctl = |token: &str| {
+        danube(&[
+            "ctl",
+            "--endpoint",
+            &at.admin,
+            "--ca",
+            &ca,
+            "--token",
+            token,
+            "security",
+            "audit",
+            "tail",
+        ])
+    };
+    let printed = danube_with(
+        &["config", "print"],
+        &[("DANUBE_CLUSTER_SECRET", secret.trim()), ("DANUBE_AUTH__MODE", "auto-tls")],
+    );
+    assert!(printed.stdout.contains("***"), "{printed:?}");
+    told += &format!("{printed:?} {:?} {:?} {}", ctl(&wrong), ctl(token.trim()), node.stderr());
     for (path, content) in made.iter().filter(|(path, _)| mode(path) == 0o600) {
         let secret = String::from_utf8_lossy(content);
         let line = secret.lines().nth(1).unwrap_or(&secret);
-        assert!(!node.stderr().contains(line), "{} is in the log", path.display());
+        assert!(!told.contains(line.trim()), "{} was told", path.display());
     }
 }
 

@@ -3,11 +3,13 @@
 //! Law: a certificate is shown only together with the key that belongs to it.
 
 mod authority;
+mod broker;
 mod shown;
 #[cfg(test)]
 mod tests;
 
 pub use authority::{Authority, Pem};
+pub use broker::{BrokerTrust, NoBroker};
 pub use shown::TlsServer;
 
 use danube_core::ids::WallMs;
@@ -18,6 +20,7 @@ use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
+use zeroize::Zeroizing;
 
 /// Why a certificate cannot be shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -35,18 +38,31 @@ pub enum CertificateError {
     #[error("the key does not belong to the certificate")]
     Apart,
     /// Somebody else issued it.
-    #[error("the certificate was not issued by the given authority, or is not for servers")]
+    #[error("the certificate was not issued by the given authority")]
     Authority,
+    /// Brokers are both to each other.
+    #[error("the certificate is not for both servers and clients (its extended key usage)")]
+    Usage,
+    /// It is somebody else's.
+    #[error("the certificate is for other names")]
+    Name,
     /// Its time is over, or has not come.
     #[error("the certificate is not valid now")]
     Time,
 }
 
 /// A certificate with its key.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Certificate {
+    pem: (Vec<u8>, Zeroizing<Vec<u8>>),
     shown: Arc<CertifiedKey>,
     expires_at: WallMs,
+}
+
+impl std::fmt::Debug for Certificate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Certificate").field("expires_at", &self.expires_at).finish_non_exhaustive()
+    }
 }
 
 impl Certificate {
@@ -56,6 +72,7 @@ impl Certificate {
     /// [`CertificateError`] unless all of it can be shown.
     pub fn read(certificate: &[u8], key: &[u8]) -> Result<Certificate, CertificateError> {
         let chain = chain(certificate)?;
+        let pem = (certificate.to_vec(), Zeroizing::new(key.to_vec()));
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;
         let expires_at = expires_at(&chain[0])?;
         let shown =
@@ -63,7 +80,12 @@ impl Certificate {
                 rustls::Error::InconsistentKeys(_) => CertificateError::Apart,
                 _ => CertificateError::Malformed,
             })?;
-        Ok(Certificate { shown: Arc::new(shown), expires_at })
+        Ok(Certificate { pem, shown: Arc::new(shown), expires_at })
+    }
+
+    /// It and its key as PEM, for a connection that shows it.
+    pub fn identity(&self) -> (Vec<u8>, Vec<u8>) {
+        (self.pem.0.clone(), self.pem.1.to_vec())
     }
 
     /// When clients begin to refuse it.
@@ -81,31 +103,42 @@ impl Certificate {
     /// # Errors
     /// [`CertificateError`] with the reason why they do not.
     pub fn check(&self, authority: &[u8], now: WallMs) -> Result<(), CertificateError> {
-        let trusted = chain(authority)?;
-        let anchors: Vec<_> =
-            trusted.iter().filter_map(|one| webpki::anchor_from_trusted_cert(one).ok()).collect();
-        let between = &self.shown.cert[1..];
-        let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
-        let read = self.read_again()?;
-        let checked = read.verify_for_usage(
-            webpki::ALL_VERIFICATION_ALGS,
-            &anchors,
-            between,
-            time,
-            KeyUsage::server_auth(),
-            None,
-            None,
-        );
-        checked.map(drop).map_err(|error| match error {
-            webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. } => {
-                CertificateError::Time
-            }
-            _ => CertificateError::Authority,
-        })
+        verify(&self.shown.cert, &chain(authority)?, KeyUsage::server_auth(), now).map(drop)
     }
 
     fn read_again(&self) -> Result<EndEntityCert<'_>, CertificateError> {
         EndEntityCert::try_from(&self.shown.cert[0]).map_err(|_| CertificateError::Malformed)
+    }
+}
+
+/// The first of `shown`, if it comes from one of `trusted` and is good for `usage` at `now`.
+fn verify<'a>(
+    shown: &'a [CertificateDer<'a>],
+    trusted: &[CertificateDer<'_>],
+    usage: KeyUsage,
+    now: WallMs,
+) -> Result<EndEntityCert<'a>, CertificateError> {
+    let anchors: Vec<_> =
+        trusted.iter().filter_map(|one| webpki::anchor_from_trusted_cert(one).ok()).collect();
+    let (first, between) = shown.split_first().ok_or(CertificateError::Malformed)?;
+    let read = EndEntityCert::try_from(first).map_err(|_| CertificateError::Malformed)?;
+    let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
+    let checked = read.verify_for_usage(
+        webpki::ALL_VERIFICATION_ALGS,
+        &anchors,
+        between,
+        time,
+        usage,
+        None,
+        None,
+    );
+    match checked.map(drop) {
+        Ok(()) => Ok(read),
+        Err(webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }) => {
+            Err(CertificateError::Time)
+        }
+        Err(webpki::Error::RequiredEkuNotFoundContext(_)) => Err(CertificateError::Usage),
+        Err(_) => Err(CertificateError::Authority),
     }
 }
 

@@ -4,9 +4,15 @@
 
 use super::{Certificate, cryptography};
 use arc_swap::ArcSwap;
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, NoClientAuth, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{CipherSuite, ServerConfig};
+use rustls::{
+    CipherSuite, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
+};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +27,6 @@ const FIRST: [CipherSuite; 3] = [
 /// TLS as brokers speak it.
 #[derive(Debug, Clone)]
 pub struct TlsServer {
-    config: Arc<ServerConfig>,
     cell: Arc<Cell>,
 }
 
@@ -37,6 +42,52 @@ impl ResolvesServerCert for Cell {
     }
 }
 
+/// Leaves the judgement of a certificate to the first call, where a refusal can be explained and audited; clients share the port
+/// with brokers, and may show any or none.
+#[derive(Debug)]
+struct HasKey(WebPkiSupportedAlgorithms);
+
+impl ClientCertVerifier for HasKey {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, shown, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, shown, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
+
 impl TlsServer {
     /// TLS 1.2 and 1.3, for HTTP/2 and HTTP/1.1.
     pub fn new(certificate: Certificate) -> TlsServer {
@@ -44,22 +95,32 @@ impl TlsServer {
             shown: ArcSwap::from_pointee(certificate),
             refused: AtomicU64::new(0),
         });
+        TlsServer { cell }
+    }
+
+    /// What the TLS library works by.
+    pub fn config(&self) -> Arc<ServerConfig> {
+        self.config_with(Arc::new(NoClientAuth))
+    }
+
+    /// The same where brokers connect, too. A certificate that a caller shows is one whose key it has, and no more than that
+    /// until [`BrokerTrust`](super::BrokerTrust) has checked it.
+    pub fn mutual_config(&self) -> Arc<ServerConfig> {
+        self.config_with(Arc::new(HasKey(cryptography().signature_verification_algorithms)))
+    }
+
+    fn config_with(&self, callers: Arc<dyn ClientCertVerifier>) -> Arc<ServerConfig> {
         let mut provider = cryptography();
         provider.cipher_suites.sort_by_key(|suite| !FIRST.contains(&suite.suite()));
         let config = ServerConfig::builder_with_provider(Arc::new(provider));
         let mut config = config
             .with_safe_default_protocol_versions()
             .expect("the provider has ciphers for both versions")
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::clone(&cell) as Arc<dyn ResolvesServerCert>);
+            .with_client_cert_verifier(callers)
+            .with_cert_resolver(Arc::clone(&self.cell) as Arc<dyn ResolvesServerCert>);
         config.ignore_client_order = true;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        TlsServer { config: Arc::new(config), cell }
-    }
-
-    /// What the TLS library works by.
-    pub fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.config)
+        Arc::new(config)
     }
 
     /// Shows `certificate` from now on.

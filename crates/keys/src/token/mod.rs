@@ -137,6 +137,18 @@ impl TokenKey {
         })
     }
 
+    /// The signature of what is no token.
+    pub(crate) fn sign(&self, text: &str) -> String {
+        jsonwebtoken::crypto::sign(text.as_bytes(), &self.encoding, Algorithm::HS256)
+            .expect("the key is one for HS256")
+    }
+
+    /// Whether [`sign`](Self::sign) has made `signature`; compared in constant time.
+    pub(crate) fn has_signed(&self, text: &str, signature: &str) -> bool {
+        jsonwebtoken::crypto::verify(signature, text.as_bytes(), &self.decoding, Algorithm::HS256)
+            .unwrap_or(false)
+    }
+
     /// A token for `principal` that is good from now on for `ttl_ms`. `is_cluster` says whether a broker
     /// makes it, or somebody who only has the secret.
     pub fn issue(

@@ -13,7 +13,20 @@ fn limits() -> PayloadLimits {
 }
 
 #[test]
-fn deep_definitions_are_refused() {
+fn attack_35_a_reference_fetches_nothing_and_a_chain_of_them_has_an_end() {
+    for place in ["http://127.0.0.1:1/other.json", "file:///etc/passwd"] {
+        let refused = refusal(SchemaType::JsonSchema, &j!({"$ref": place}).to_string());
+        assert!(refused.contains("nothing is ever fetched"), "{refused}");
+    }
+    let link = |at: u32| j!({"$ref": format!("#/$defs/d{at}")});
+    let mut defs: serde_json::Map<_, _> =
+        (0..10_000).map(|at| (format!("d{at}"), link(at + 1))).collect();
+    defs.insert("d10000".into(), j!({"type": "integer"}));
+    refusal(SchemaType::JsonSchema, &j!({"$ref": "#/$defs/d0", "$defs": defs}).to_string());
+}
+
+#[test]
+fn attack_35_deep_definitions_are_refused() {
     for (kind, open, close) in [
         (SchemaType::Avro, r#"{"type":"array","items":"#, "}"),
         (SchemaType::JsonSchema, r#"{"items":"#, "}"),

@@ -41,7 +41,7 @@ impl House {
             admin: options.broker_addr,
             http: options.http_addr,
         };
-        let context = Context::start(options, meta, store, None, Incarnation(1));
+        let context = Context::start(options, meta, store, None, Incarnation(1), None);
         context.set_addresses(addresses, "http://broker:6650".into());
         let (registry, rpc) =
             (Registry::new(Arc::clone(&context.schemas)), Rpc::new(Arc::clone(&context)));

@@ -1,5 +1,6 @@
 //! Three brokers as child processes, with a directory as their shared storage.
 
+mod attacks;
 mod failover;
 mod history;
 mod lab;

@@ -1,0 +1,316 @@
+//! Who passes for a broker of a secured cluster, and who does not.
+
+use super::{Cluster, raft_address};
+use crate::harness::{Node, command, danube};
+use crate::wire::within;
+use danube_keys::{BrokerTrust, TokenKey};
+use danube_wire::connect::{Channel, Connector, Credentials, Token};
+use danube_wire::peer::{ASK, INSPECT, LOAD, Letter, PUBLISH, TAKE};
+use danube_wire::proto::danube::consumer_service_client::ConsumerServiceClient;
+use danube_wire::proto::danube::{ConsumerRequest, ReceiveRequest};
+use danube_wire::unary::Client;
+use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
+use std::fs::{read, write};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use tonic::{Code, Request, Status};
+
+const SECRET: &str = "what-the-brokers-of-this-test-sign-with";
+const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
+const JOBS: &str = "/default/jobs";
+
+/// A certificate and its key.
+type Identity = (Vec<u8>, Vec<u8>);
+
+/// One that certifies more than brokers, as a company's does.
+struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    pem: Vec<u8>,
+}
+
+impl Authority {
+    fn new() -> Authority {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Authority {
+            pem: params.self_signed(&key).expect("signed").pem().into(),
+            issuer: Issuer::new(params, key),
+        }
+    }
+
+    fn issue(&self, name: &str, usages: &[ExtendedKeyUsagePurpose], until_year: i32) -> Identity {
+        let (mut params, key) = (
+            CertificateParams::new([name.to_owned()]).expect("a name"),
+            KeyPair::generate().expect("a key"),
+        );
+        (params.extended_key_usages, params.not_after) =
+            (usages.into(), date_time_ymd(until_year, 1, 1));
+        (
+            params.signed_by(&key, &self.issuer).expect("signed").pem().into(),
+            key.serialize_pem().into(),
+        )
+    }
+}
+
+fn introduction(ca: &[u8], secret: &[u8], host: &str) -> String {
+    let key = TokenKey::new(&secret.to_vec().into()).expect("long enough");
+    BrokerTrust::new(ca, key).expect("an authority").introduction(host)
+}
+
+async fn connect(url: &str, credentials: Credentials, says: Option<&str>) -> Channel {
+    let introduction = says.map(|said| std::sync::Arc::new(said.parse().expect("text")));
+    Connector { credentials, introduction, ..Connector::default() }
+        .connect(url)
+        .await
+        .expect("it listens")
+}
+
+async fn call(channel: Channel, path: &'static str) -> Result<(), Status> {
+    Client::new(channel).call::<_, Letter>(path, Request::new(Letter::default())).await.map(drop)
+}
+
+/// Subscribes with all that brokers of this and of the official product say to each other.
+async fn subscribe(channel: Channel, topic: &str, name: &str) -> Result<u64, Status> {
+    let (consumer_name, subscription) = (name.to_owned(), name.to_owned());
+    let mut request = Request::new(ConsumerRequest {
+        topic_name: topic.into(),
+        consumer_name,
+        subscription,
+        ..Default::default()
+    });
+    for (header, value) in
+        [("x-danube-internal-broker", "broker/1"), ("x-danube-client-address", "10.9.8.7")]
+    {
+        request.metadata_mut().insert(header, value.parse().expect("text"));
+    }
+    Ok(ConsumerServiceClient::new(channel).subscribe(request).await?.into_inner().consumer_id)
+}
+
+#[track_caller]
+fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, why: &str) {
+    let status = answer.expect_err(why);
+    assert!(status.code() == code && status.message().contains(why), "{why}: {status:?}");
+}
+
+impl Cluster {
+    fn file(&self, name: &str) -> Vec<u8> {
+        read(self.secret(name)).expect("the broker made it")
+    }
+
+    fn credentials(&self, token: Option<&str>) -> Credentials {
+        Credentials {
+            ca: Some(self.file("ca.pem")),
+            token: token.map(Token::fixed),
+            ..Credentials::default()
+        }
+    }
+
+    fn until_audited(&self, at: usize, what: &str) -> String {
+        let tail = format!("security audit tail -n 100 --broker-id {} --output json", self.ids[at]);
+        self.until(what, |it| it.ctl(&tail).stdout.contains(what));
+        self.ok(&tail)
+    }
+
+    /// A secured one with a topic, and the token of somebody who may consume it.
+    fn with_consumer() -> (Cluster, String) {
+        let mut cluster = Cluster::start_as(true);
+        cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+        cluster.ok("security bindings create b --principal-type service_account --principal-name ann --roles consumer --scope cluster");
+        for at in 0..3 {
+            cluster.asked = at;
+            cluster.until("it knows her", |it| it.ok("security bindings list").contains(":ann"));
+        }
+        let token = cluster.ok("security tokens issue --subject ann");
+        (cluster, token)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other() {
+    let (authority, home, raft) =
+        (Authority::new(), tempfile::tempdir().expect("a directory"), raft_address());
+    let (host, _) = raft.rsplit_once(':').expect("a port");
+    let file = |name: &str, content: &[u8]| {
+        write(home.path().join(name), content).expect("written");
+        home.path().join(name).display().to_string()
+    };
+    let flags = |usages| {
+        let (certificate, key) = authority.issue(host, usages, 2200);
+        let (certificate, key, ca) =
+            (file("cert", &certificate), file("key", &key), file("ca", &authority.pem));
+        format!(
+            "--raft-addr {raft} --auth-mode tls --tls-cert {certificate} --tls-key {key} --ca-cert {ca} --jwt-secret {SECRET} --super-admins ann"
+        )
+    };
+    let start = format!(
+        "start --data-dir {}/data --broker-addr {host}:0 --http-addr {host}:0 {}",
+        home.path().display(),
+        flags(&[ServerAuth])
+    );
+    let run = danube(&start.split(' ').collect::<Vec<_>>());
+    assert!(run.code != 0 && run.stderr.contains("not for both servers and clients"), "{run:?}");
+    let _node = Node::start_with(&flags(BOTH).split(' ').collect::<Vec<_>>());
+
+    let ask = async |identity, says: &str| {
+        let credentials =
+            Credentials { ca: Some(authority.pem.clone()), identity, ..Credentials::default() };
+        call(connect(&raft, credentials, Some(says)).await, ASK).await
+    };
+    let (good, says) = (
+        authority.issue("two", BOTH, 2200),
+        introduction(&authority.pem, SECRET.as_bytes(), "two"),
+    );
+    ask(Some(good.clone()), &says).await.expect("that is a broker");
+    for (identity, why) in [
+        (None, "no certificate"),
+        (Some(authority.issue("two", &[ClientAuth], 2200)), "not for both"),
+        (Some(authority.issue("two", BOTH, 2020)), "not valid now"),
+        (Some(Authority::new().issue("two", BOTH, 2200)), "not issued by"),
+        (Some(authority.issue("printer", BOTH, 2200)), "other names"),
+    ] {
+        refused(ask(identity, &says).await, Code::Unauthenticated, why);
+    }
+    let printer = Some(authority.issue("printer", BOTH, 2200));
+    refused(
+        ask(printer, &says.replacen("two", "printer", 1)).await,
+        Code::Unauthenticated,
+        "secret",
+    );
+    refused(
+        ask(Some(good), &introduction(&authority.pem, &[7; 32], "two")).await,
+        Code::Unauthenticated,
+        "secret",
+    );
+    let plain = connect(&raft, Credentials::default(), Some(&says)).await;
+    refused(call(plain, ASK).await, Code::Unauthenticated, "no certificate");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_clients_token() {
+    let (mut cluster, ann) = Cluster::with_consumer();
+    let eve = cluster.ok("security tokens issue --subject eve");
+    let admin = String::from_utf8(cluster.file("bootstrap_admin.token")).expect("text");
+    let forged = danube(&[
+        "ctl",
+        "security",
+        "tokens",
+        "create",
+        "--subject",
+        "ann",
+        "--secret-key",
+        SECRET,
+    ])
+    .stdout;
+    let says = introduction(&cluster.file("ca.pem"), &cluster.file("jwt.secret"), "localhost");
+    let owner = cluster.owner(JOBS);
+    let gateway = (owner + 1) % 3;
+    for at in [owner, gateway] {
+        for token in [None, Some(&*admin)] {
+            let client = connect(
+                &cluster.nodes[at].addresses().broker,
+                cluster.credentials(token),
+                Some(&says),
+            )
+            .await;
+            for topic in [JOBS, "/default/none"] {
+                refused(
+                    subscribe(client.clone(), topic, "s").await,
+                    Code::Unauthenticated,
+                    "no broker",
+                );
+            }
+            for path in [TAKE, PUBLISH, LOAD, INSPECT] {
+                refused(call(client.clone(), path).await, Code::Unauthenticated, "no broker");
+            }
+        }
+        assert!(
+            !cluster.until_audited(at, INSPECT).contains("10.9.8.7"),
+            "a client is believed where it is"
+        );
+    }
+
+    let forward = async |token| {
+        let identity = Some((cluster.file("cert.pem"), cluster.file("key.pem")));
+        let credentials = Credentials { identity, ..cluster.credentials(token) };
+        subscribe(
+            connect(&cluster.nodes[owner].addresses().broker, credentials, Some(&says)).await,
+            JOBS,
+            "s",
+        )
+        .await
+    };
+    refused(forward(None).await, Code::Unauthenticated, "asks for a token");
+    refused(forward(Some(&forged)).await, Code::Unauthenticated, "not signed");
+    refused(forward(Some(&eve)).await, Code::PermissionDenied, "lacks Consume");
+    forward(Some(&ann)).await.expect("she may");
+    cluster.until_audited(owner, "10.9.8.7");
+
+    // A call for a topic whose broker is away would be held, and told of that broker.
+    cluster.nodes[owner].kill();
+    cluster.avoid(owner);
+    cluster.until_away(owner);
+    for (token, code) in [(None, Code::Unauthenticated), (Some(&*eve), Code::PermissionDenied)] {
+        let client =
+            connect(&cluster.nodes[gateway].addresses().broker, cluster.credentials(token), None)
+                .await;
+        refused(subscribe(client, JOBS, "s").await, code, "");
+    }
+}
+
+#[test]
+fn attack_19_a_broker_with_another_secret_or_none_stays_out_and_says_why() {
+    let (raft, home) = (raft_address(), tempfile::tempdir().expect("a directory"));
+    let _node = Node::start_with(&["--raft-addr", &raft, "--auth-mode", "auto-tls"]);
+    for (name, mode, secret) in
+        [("other", "auto-tls", Some(SECRET)), ("own", "auto-tls", None), ("open", "none", None)]
+    {
+        let line = format!(
+            "start --broker-addr 127.0.0.1:0 --http-addr 127.0.0.1:0 --raft-addr {} --seed-nodes {raft} --auth-mode {mode} --data-dir",
+            raft_address()
+        );
+        let mut stranger = command();
+        stranger
+            .args(line.split(' '))
+            .arg(home.path().join(name))
+            .envs(secret.map(|it| ("DANUBE_CLUSTER_SECRET", it)));
+        let mut stranger = stranger.stderr(Stdio::piped()).spawn().expect("it was built");
+        let mut lines =
+            BufReader::new(stranger.stderr.take().expect("piped")).lines().map_while(Result::ok);
+        let said = lines.find(|line| {
+            line.contains("do not trust") || line.contains("catalog yet") || line.contains("ready")
+        });
+        stranger.kill().and_then(|()| stranger.wait()).expect("our own child");
+        assert!(
+            said.as_ref().is_some_and(|said| said.contains("DANUBE_CLUSTER_SECRET")),
+            "{name}: {said:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attack_10_a_revocation_ends_streams_on_all_brokers() {
+    let (cluster, ann) = Cluster::with_consumer();
+    let mut open = Vec::new();
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        let client = connect(&node.addresses().broker, cluster.credentials(Some(&ann)), None).await;
+        let consumer_id =
+            subscribe(client.clone(), JOBS, &format!("s{at}")).await.expect("she may");
+        let messages = ConsumerServiceClient::new(client.clone())
+            .receive_messages(ReceiveRequest { request_id: 1, consumer_id })
+            .await;
+        open.push((client, messages.expect("she may").into_inner()));
+    }
+    cluster.ok(&format!("topics publish {JOBS} --message first"));
+    for (_, messages) in &mut open {
+        within("a message", messages.message()).await.expect("it is open");
+    }
+    let begun = std::time::Instant::now();
+    cluster.ok("security tokens revoke --subject ann");
+    for (client, mut messages) in open {
+        let end = within("the end", messages.message()).await.expect_err("no more");
+        assert!(end.message().contains("revoked"), "{end:?}");
+        refused(subscribe(client, JOBS, "again").await, Code::Unauthenticated, "revoked");
+    }
+    println!("all had ended {:?} after the command was started", begun.elapsed());
+}
