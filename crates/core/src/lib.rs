@@ -14,6 +14,7 @@ pub mod fault;
 pub mod idle;
 pub mod ids;
 pub mod intent;
+pub mod liveness;
 pub mod name;
 pub mod ownership;
 pub mod pattern;

@@ -11,6 +11,7 @@ use crate::peers::{Answer, Ask, Letter, Part, Peers, Refusal, Unsent, Who, Writt
 use crate::published::Published;
 use crate::types::{Batch, EngineMetrics, Raft};
 use danube_core::Fault;
+use danube_core::liveness::lease_ms;
 use openraft::error::RaftError;
 use openraft::raft::InstallSnapshotRequest;
 use serde::de::DeserializeOwned;
@@ -54,6 +55,8 @@ pub(crate) struct Cluster {
     identity: Mutex<Identity>,
     raft: OnceLock<Raft>,
     heard: Mutex<BTreeMap<u64, Heard>>,
+    /// Who had been silent for too long at the last look, and may be given up at any moment.
+    doubted: Mutex<Vec<u64>>,
     pub(crate) published: Arc<Published>,
 }
 
@@ -82,6 +85,7 @@ impl Cluster {
             identity: Mutex::new(identity),
             raft: OnceLock::new(),
             heard: Mutex::default(),
+            doubted: Mutex::default(),
             published,
         })
     }
@@ -114,6 +118,10 @@ impl Cluster {
 
     pub(crate) fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, Heard>> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn doubted(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.doubted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Has whoever is at `address` answer, who is `to` if that is known.
@@ -160,6 +168,7 @@ impl Cluster {
             Ask::Snapshot(part) => pack(&self.take_snapshot(*part, rest).await, &[]),
             Ask::Propose(batch) => pack(&self.write_here(batch).await, &[]),
             Ask::Latest => pack(&self.latest_here().await, &[]),
+            Ask::Lease => pack(&self.lease_here(letter.from).await, &[]),
             Ask::Members => pack(&self.members_here(), &[]),
             // Whoever belongs to no cluster yet knows no leader.
             Ask::Enrol(change) if letter.cluster.is_none() => {
@@ -255,6 +264,24 @@ impl Cluster {
         }
     }
 
+    async fn lease_here(&self, node: u64) -> Answer<(u64, u64)> {
+        let committed = self.latest_here().await?;
+        let member = self
+            .members()
+            .into_iter()
+            .find(|it| it.node.0 == node && !self.doubted().contains(&node));
+        // An entry that gives the broker up may be on its way.
+        let written = self.metrics()?.borrow().last_log_index.unwrap_or_default();
+        Ok((member.map_or(0, |it| lease_ms(it.silent_ms)), committed.max(written)))
+    }
+
+    /// See [`Meta::lease`](crate::Meta::lease).
+    pub(crate) async fn lease(&self) -> Result<u64, Fault> {
+        let (lease_ms, index) =
+            self.at_leader(|| Ask::Lease, || self.lease_here(self.node)).await?;
+        self.wait_applied(index).await.map(|()| lease_ms)
+    }
+
     fn members_here(&self) -> Answer<Vec<Member>> {
         match self.leads() {
             true => Ok(self.members()),
@@ -322,7 +349,7 @@ impl Cluster {
                 here().await
             } else {
                 let ask = ask();
-                let only_reads = matches!(ask, Ask::Latest | Ask::Members);
+                let only_reads = matches!(ask, Ask::Latest | Ask::Lease | Ask::Members);
                 // A leader that hands over answers by itself. Any other one that is deposed may be frozen, and all
                 // proposals of this broker would wait behind this one.
                 let may_hand_over = matches!(ask, Ask::Enrol(_));

@@ -191,6 +191,14 @@ impl Meta {
         self.with_cluster(|cluster| async move { cluster.catch_up().await }).await?
     }
 
+    /// For how many milliseconds from this call on the broker is not given up for silence, unless [`Meta::view`] says that it was.
+    ///
+    /// # Errors
+    /// As [`Meta::catch_up`].
+    pub async fn lease(&self) -> Result<u64, Fault> {
+        self.with_cluster(|cluster| async move { cluster.lease().await }).await?
+    }
+
     /// Who belongs to the cluster, and how they do: as the leader has heard, or else as they answer now.
     ///
     /// # Errors
@@ -199,7 +207,8 @@ impl Meta {
         self.with_cluster(|cluster| async move { cluster.survey().await }).await
     }
 
-    /// The same as this broker has heard, if it leads; else nobody, and what it had heard is forgotten.
+    /// The same as this broker has heard, if it leads; else nobody, and what it had heard is forgotten. Who is silent for too long
+    /// in the answer gets no [lease](Meta::lease) until the next call.
     ///
     /// # Errors
     /// `Retry`: the catalog is closing.

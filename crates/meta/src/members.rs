@@ -6,6 +6,7 @@
 use crate::cluster::{Cluster, Heard};
 use crate::peers::{Answer, Ask, Enrol, Refusal, Who};
 use crate::types::EngineMetrics;
+use danube_core::liveness::SILENT_MS;
 use danube_core::{Fault, NodeId};
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
@@ -102,7 +103,10 @@ impl Cluster {
             return None;
         }
         self.finish_change().await;
-        Some(self.members())
+        let members = self.members();
+        *self.doubted() =
+            members.iter().filter(|it| it.silent_ms >= SILENT_MS).map(|it| it.node.0).collect();
+        Some(members)
     }
 
     /// Everybody, as the leader has heard, or else as they answer now.

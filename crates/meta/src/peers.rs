@@ -65,6 +65,8 @@ pub(crate) enum Ask {
     Propose(Batch),
     /// Of the leader: how far has the catalog come? Answered with an index.
     Latest,
+    /// Of the leader: for how long will I not be given up? Answered with milliseconds, and the index to be applied first.
+    Lease,
     /// Of the leader: who belongs to the cluster, and how do they do? Answered with [`Member`](crate::Member)s.
     Members,
     /// Of the leader: change who belongs to the cluster.

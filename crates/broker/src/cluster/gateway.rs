@@ -8,6 +8,7 @@
 //! again, so that a message may come twice, and never not at all.
 
 use super::Links;
+use super::lease::Lease;
 use super::letters::Gate;
 use super::load::Meter;
 use crate::guard::{self, Names};
@@ -60,6 +61,7 @@ pub(crate) struct Brokers {
     /// This broker, once it has started; others call it before.
     pub(super) started: Arc<OnceLock<Weak<Topics>>>,
     held: Semaphore,
+    pub(super) lease: Arc<Lease>,
     /// For what this broker reports to them.
     pub(super) meter: Meter,
 }
@@ -84,6 +86,7 @@ impl Brokers {
         Brokers {
             links: Arc::new(links),
             started: Arc::default(),
+            lease: Arc::default(),
             held: Semaphore::new(HELD_MAX),
             meter: Meter::default(),
         }

@@ -13,6 +13,7 @@ pub(crate) mod drain;
 mod failover;
 pub(crate) mod gateway;
 pub(crate) mod inspect;
+pub(crate) mod lease;
 mod letters;
 mod links;
 pub(crate) mod load;
@@ -56,6 +57,7 @@ pub(crate) fn start(topics: &Arc<Topics>) {
     let of = || Arc::clone(topics);
     for work in [
         watch::run(of()).boxed(),
+        lease::run(of()).boxed(),
         failover::run(of()).boxed(),
         recover::run(of()).boxed(),
         load::run(of()).boxed(),

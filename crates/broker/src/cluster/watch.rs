@@ -8,6 +8,7 @@
 use crate::clock::Clock;
 use crate::topics::Topics;
 use danube_catalog::change::{LEVEL, LOSE_TOPICS_MAX, LoseBroker, Outcome, RegisterBroker};
+use danube_core::liveness::SILENT_MS;
 use danube_core::{Fault, NodeId};
 use danube_meta::{Member, Meta};
 use std::sync::Arc;
@@ -18,9 +19,7 @@ use tokio::time::{MissedTickBehavior, interval};
 const LOOK: Duration = Duration::from_millis(100);
 /// Once in so many looks all topics of those who are away are looked at: an heir may have gone, or come.
 const LOOKS_FOR_ORPHANS: u32 = 20;
-/// A broker that was not heard of for so long is away.
-const SILENT_MS: u64 = 5_000;
-/// The same where so many connections in a row were refused.
+/// A broker is away after so long where so many connections in a row were refused.
 const REFUSED_MS: u64 = 300;
 const REFUSED: u32 = 3;
 

@@ -18,13 +18,15 @@ use super::stream::{Ended, Wire};
 use super::tasks::TaskCall;
 use super::vitals::Measured;
 use crate::clock::Clock;
+use crate::cluster::lease::Ownership;
 use danube_catalog as catalog;
 use danube_catalog::change::{Change, DeleteSubscription};
 use danube_catalog::settings::{Limit, Setting};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::ownership::Drain;
 use danube_core::{
-    ConsumerId, Delivery, Fault, FaultKind, ProducerId, SubscriptionName, Tick, TopicPattern,
+    ConsumerId, Delivery, Fault, FaultKind, ProducerId, SubscriptionName, SubscriptionType, Tick,
+    TopicPattern,
 };
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
@@ -374,7 +376,17 @@ impl TopicActor {
         let (subscription, filters) = (known.subscription.clone(), known.key_filters.clone());
         let admitted = self.dispatch.admit(now, consumer, &subscription, None);
         admitted.map_err(|refusal| self.refused(&subscription, refusal))?;
-        self.dispatch.open(now, consumer, &subscription, &filters, wire)
+        let mut opened = self.dispatch.open(now, consumer, &subscription, &filters, wire)?;
+        let Shared { home, topic, .. } = &*self.shared;
+        if let Some(ownership) = Ownership::of(home, (topic.id, topic.epoch)) {
+            let view = home.meta.view();
+            let known =
+                view.topic_by_id(topic.id).and_then(|(_, it)| it.subscriptions.get(&subscription));
+            let is_ordered = known.is_some_and(|it| it.kind != SubscriptionType::Shared);
+            let is_worker = matches!(wire, Wire::Native { concurrency: Some(_), .. });
+            opened.reader.guard(ownership, is_ordered || is_worker);
+        }
+        Ok(opened)
     }
 
     fn unsubscribed(&mut self, subscription: &SubscriptionName) {

@@ -7,9 +7,11 @@
 //! Law: nothing here waits. The queue's bound is kept by who pushes: the subscription engine never
 //! hands out more than [`Wire::queue_len_max`], and the fan-out drops the oldest.
 
+use crate::cluster::lease::Ownership;
 use crate::peer::Role;
 use danube_core::delivery::AttemptId;
 use danube_core::ownership::Drain;
+use danube_core::task::attribute::ROOT;
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId};
 use danube_wire::delivery::{Delivery, Envelope};
 use danube_wire::status::to_status;
@@ -345,6 +347,14 @@ pub(super) struct ConsumerQueue {
 /// The connection's end of a consumer's queue.
 pub(crate) struct QueueReader {
     shared: Arc<Shared>,
+    guard: Option<Box<Guard>>,
+}
+
+/// Keeps deliveries back that another broker may be making too.
+struct Guard {
+    ownership: Ownership,
+    /// All of them, and not only tasks of a tree.
+    is_strict: bool,
 }
 
 /// A stream of deliveries for an official client; it ends with a status.
@@ -398,7 +408,7 @@ impl ConsumerQueue {
 
     /// The connection's end. Handed out once: dropping it tells the actor that the stream closed.
     pub(super) fn reader(&self) -> QueueReader {
-        QueueReader { shared: Arc::clone(&self.shared) }
+        QueueReader { shared: Arc::clone(&self.shared), guard: None }
     }
 
     /// Sets the terms of what is pushed from now on. What is in the queue must be void already,
@@ -546,6 +556,8 @@ impl QueueReader {
         mut fits: impl FnMut(&Delivered) -> bool,
         mut take: impl FnMut(Delivered, usize),
     ) -> Poll<Option<Result<Terms, Ended>>> {
+        let doubt =
+            self.guard.as_mut().and_then(|it| (!it.ownership.is_sure(cx)).then_some(it.is_strict));
         let shared = &self.shared;
         let mut queue = shared.queue.lock();
         let mut drained = queue.skip_void();
@@ -553,6 +565,7 @@ impl QueueReader {
         let (last, terms) = queue.next_terms();
         while let Some((ticket, Some(next))) = queue.items.front()
             && *ticket <= last
+            && !doubt.is_some_and(|is_strict| is_strict || next.record.attribute(ROOT).is_some())
             && fits(next)
             && let Some((_, Some(delivery))) = queue.items.pop_front()
         {
@@ -579,6 +592,11 @@ impl QueueReader {
             End::Pending(ended) => Poll::Ready(Some(Err(ended))),
             End::Told => Poll::Ready(None),
         }
+    }
+
+    /// Has deliveries wait while it is not sure whose the topic is.
+    pub(super) fn guard(&mut self, ownership: Ownership, is_strict: bool) {
+        self.guard = Some(Box::new(Guard { ownership, is_strict }));
     }
 
     /// Says how the client is told of a delivery that is taken away.

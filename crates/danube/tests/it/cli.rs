@@ -378,6 +378,7 @@ fn help_of_ctl() {
 
             Commands:
               topics      Topics and their subscriptions
+              tasks       Tasks: what runs, where, how far it has come, and what waits for what
               templates   Templates: what topics are that nobody made before their first use
               namespaces  Namespaces, which topics live in
               schemas     Schemas: subjects, their versions, and what they promise
@@ -789,6 +790,7 @@ fn help_of_bench() {
               e2e      Publish and receive at the same time, and measure from one end to the other
               fanout   Publish once, receive many times, and measure deliveries
               queue    Publish and work at the same time, each message to one of several workers
+              request  Ask a worker, and measure until its reply
               suite    Run all workloads and print a table of them
               echo     Measure a bare gRPC echo with the same messages, for comparison
               log      Measure the log engine without a network, against the disk's own limits

@@ -137,11 +137,16 @@ fn attack_38_a_first_start_makes_its_secrets_the_next_keeps_them_and_none_is_tol
             "tail",
         ])
     };
+    let environment = [("DANUBE_CLUSTER_SECRET", secret.trim()), ("DANUBE_AUTH__MODE", "auto-tls")];
+    let data_dir = node.data_dir().display().to_string();
     let printed = danube_with(
-        &["config", "print"],
-        &[("DANUBE_CLUSTER_SECRET", secret.trim()), ("DANUBE_AUTH__MODE", "auto-tls")],
+        &["start", "--data-dir", &data_dir, "--broker-addr", address(&at.broker)],
+        &environment,
     );
-    assert!(printed.stdout.contains("***"), "{printed:?}");
+    assert!(
+        printed.stderr.contains(address(&at.broker)),
+        "a start fails at a port that is taken: {printed:?}"
+    );
     told += &format!("{printed:?} {:?} {:?} {}", ctl(&wrong), ctl(token.trim()), node.stderr());
     for (path, content) in made.iter().filter(|(path, _)| mode(path) == 0o600) {
         let secret = String::from_utf8_lossy(content);

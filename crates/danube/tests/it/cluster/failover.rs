@@ -2,7 +2,10 @@
 
 use super::Cluster;
 use crate::harness::get;
+use crate::tasks::Puppet;
 use crate::wire::within;
+use danube_sdk::{NewMessage, Outcome};
+use futures::FutureExt;
 use rustix::process::Signal;
 use std::time::Duration;
 
@@ -131,4 +134,40 @@ fn a_leader_that_was_frozen_gives_nobody_up_when_it_wakes() {
     cluster.nodes[leader].signal(Signal::CONT);
     cluster.until_healthy();
     assert!(!cluster.nodes[leader].stderr().contains("nothing is heard of a broker"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_its_lease_a_broker_delivers_only_what_two_may() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+    let owner = cluster.owner(JOBS);
+    let client = cluster.client(owner);
+    let exclusive = client.consumer(JOBS, "one").exclusive().subscribe().await.expect("joins");
+    let shared = client.consumer(JOBS, "any").subscribe().await.expect("joins");
+    let mut worker = Puppet::start(&client, JOBS).await;
+    let producer = client.producer(JOBS).open().await.expect("opens");
+    let ends = |it: &Cluster| it.nodes[owner].stderr().matches("lease has ended").count();
+    let before = ends(&cluster);
+    for other in [1, 2] {
+        cluster.nodes[(owner + other) % 3].kill();
+    }
+    cluster.until("the lease has ended", |it| ends(it) > before);
+    // One session carries them all: the first would be there before the second is.
+    for payload in ["first", "second"] {
+        producer.send(payload, None).await.expect("publishing goes on");
+        assert_eq!(
+            within("a message", shared.next()).await.expect("so does Shared").payload(),
+            payload
+        );
+    }
+    for payload in ["of a tree", "too"] {
+        client.submit(JOBS, NewMessage::new(payload).root("run")).await.expect("stored");
+    }
+    assert!(exclusive.next().now_or_never().is_none() && worker.started.is_empty());
+    assert!(shared.next().now_or_never().is_none(), "it may have been cancelled elsewhere");
+    cluster.nodes[(owner + 1) % 3].restart();
+    assert_eq!(within("what waited", exclusive.next()).await.expect("comes").payload(), "first");
+    assert_eq!(within("what waited", shared.next()).await.expect("comes").payload(), "of a tree");
+    assert_eq!(worker.end(Outcome::Done).await.payload(), "first");
 }
