@@ -12,7 +12,7 @@ use crate::published::Published;
 use crate::types::{Batch, EngineMetrics, Raft};
 use danube_core::Fault;
 use danube_core::liveness::lease_ms;
-use openraft::error::RaftError;
+use openraft::error::{Fatal, RaftError};
 use openraft::raft::InstallSnapshotRequest;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -57,6 +57,8 @@ pub(crate) struct Cluster {
     heard: Mutex<BTreeMap<u64, Heard>>,
     /// Who had been silent for too long at the last look, and may be given up at any moment.
     doubted: Mutex<Vec<u64>>,
+    /// Changes with each call of a leader.
+    pub(crate) led: tokio::sync::watch::Sender<()>,
     pub(crate) published: Arc<Published>,
 }
 
@@ -86,6 +88,7 @@ impl Cluster {
             raft: OnceLock::new(),
             heard: Mutex::default(),
             doubted: Mutex::default(),
+            led: tokio::sync::watch::Sender::new(()),
             published,
         })
     }
@@ -98,6 +101,21 @@ impl Cluster {
     pub(crate) fn raft(&self) -> Result<&Raft, Refusal> {
         let starting = || Refusal::Fault(Fault::retry("this broker is starting; try again"));
         self.raft.get().ok_or_else(starting)
+    }
+
+    /// Refuses once the engine has failed, which would say so in the log at every question, and never have a leader again.
+    fn check_engine(&self) -> Answer<()> {
+        let failed = self.metrics()?.borrow().running_state.clone();
+        match failed {
+            Ok(()) => Ok(()),
+            Err(Fatal::Stopped) => {
+                Err(Refusal::Fault(Fault::retry("the catalog is closing; try another broker")))
+            }
+            Err(fatal) => {
+                self.published.stop(crate::machine::stopped_without_reason(fatal));
+                Err(Refusal::Fault(self.published.stopped().expect("just given").clone()))
+            }
+        }
     }
 
     pub(crate) fn identity(&self) -> MutexGuard<'_, Identity> {
@@ -136,6 +154,7 @@ impl Cluster {
             return Err(unsent(true, "a broker that is alone has no peers".to_owned()));
         };
         let cluster = self.identity().cluster.clone();
+        let is_for_engine = ask.is_for_members();
         let letter = pack(&Letter { cluster, from: self.node, to, ask }, rest);
         let damaged = |why| unsent(false, format!("the answer of {address} is damaged: {why}"));
         let answer = peers.send(address, letter).await.and_then(|answer| {
@@ -147,6 +166,8 @@ impl Cluster {
             match &answer {
                 // Somebody else is there: of this one nothing was heard.
                 Ok(Err(Refusal::Stranger(_))) => known.refused = 0,
+                // Its catalog has stopped, as on a full disk: it would keep its topics, and never learn anything again.
+                Ok(Err(Refusal::Fault(_))) if is_for_engine => known.refused = 0,
                 Ok(_) => *known = Heard { at: Instant::now(), refused: 0 },
                 Err(Unsent { is_refused: true, .. }) => known.refused += 1,
                 Err(_) => known.refused = 0,
@@ -163,6 +184,7 @@ impl Cluster {
             Ask::Who => pack(&Answer::Ok(self.who()), &[]),
             Ask::Vote(request) => pack(&self.with_raft(|raft| raft.vote(request)).await, &[]),
             Ask::Append(request) => {
+                self.led.send_replace(());
                 pack(&self.with_raft(|raft| raft.append_entries(*request)).await, &[])
             }
             Ask::Snapshot(part) => pack(&self.take_snapshot(*part, rest).await, &[]),
@@ -213,6 +235,7 @@ impl Cluster {
         &'a self,
         call: impl FnOnce(&'a Raft) -> F,
     ) -> Answer<T> {
+        self.check_engine()?;
         let answer = call(self.raft()?).await;
         answer.map_err(|error| Refusal::Fault(Fault::internal(error.to_string())))
     }
@@ -258,6 +281,7 @@ impl Cluster {
     }
 
     async fn latest_here(&self) -> Answer<u64> {
+        self.check_engine().map_err(|_| Refusal::NotLeader)?;
         match self.raft()?.get_read_log_id().await {
             Ok((latest, _)) => Ok(latest.map_or(0, |latest| latest.index)),
             Err(_) => Err(Refusal::NotLeader),
@@ -344,6 +368,7 @@ impl Cluster {
         let until = Instant::now() + LEADER_TIMEOUT;
         let mut metrics = self.metrics().map_err(fault)?;
         loop {
+            self.check_engine().map_err(fault)?;
             let (leader, address) = leader(&mut metrics, until).await?;
             let answer = if leader == self.node {
                 here().await

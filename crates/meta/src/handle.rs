@@ -268,6 +268,11 @@ impl Meta {
         self.published.watch_security()
     }
 
+    /// Why this broker's catalog follows no change any more, until a restart.
+    pub fn failure(&self) -> Option<&Fault> {
+        self.published.stopped()
+    }
+
     /// This broker's number in its cluster.
     pub fn node(&self) -> NodeId {
         self.node

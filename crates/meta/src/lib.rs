@@ -51,5 +51,4 @@ pub const CONSENSUS_LOG_TARGET: &str = "openraft";
 pub const FILE_NAME: &str = file::FILE;
 /// What of it an operator wants. Left out is what it says of a broker that is away, many times a second; that is logged here,
 /// once.
-pub const CONSENSUS_LOG_QUIET: &str =
-    "openraft=warn,openraft::replication=off,openraft::engine::handler::replication_handler=error";
+pub const CONSENSUS_LOG_QUIET: &str = "openraft=warn,openraft::replication=off,openraft::core::raft_core=off,openraft::engine::handler::replication_handler=error";

@@ -40,6 +40,10 @@ const HEARTBEAT_MS: u64 = 250;
 const ELECTION_MS: (u64, u64) = (500, 1_000);
 /// Bytes of a snapshot that travel at a time.
 const SNAPSHOT_PART: u64 = 1 << 20;
+/// How long a part may take: with the last one the whole catalog is read and synced.
+const SNAPSHOT_PART_MS: u64 = 30_000;
+/// Voters stand for a leader that has ended one after the other, so far apart.
+const STAND_APART: Duration = Duration::from_millis(75);
 /// A new file is for this node.
 pub(crate) const FIRST_NODE: u64 = NodeId::ALONE.0;
 
@@ -195,6 +199,7 @@ async fn meet(
     let config = Config {
         max_in_snapshot_log_to_keep: ENTRIES_KEPT_CLUSTER,
         snapshot_max_chunk_size: SNAPSHOT_PART,
+        install_snapshot_timeout: SNAPSHOT_PART_MS,
         heartbeat_interval: HEARTBEAT_MS,
         election_timeout_min: ELECTION_MS.0,
         election_timeout_max: ELECTION_MS.1,
@@ -204,6 +209,7 @@ async fn meet(
     let raft = engine(config, cluster, log, machine).await?;
     let ClusterOptions { new_cluster, waits, serve, mut tell, .. } = of;
     tokio::spawn(serve(Post(Arc::clone(cluster))));
+    tokio::spawn(succeed(Arc::clone(cluster), raft.clone()));
     let mut told = String::new();
     let mut tell = |what: String| {
         if told != what {
@@ -235,6 +241,41 @@ async fn meet(
         tell(why.message);
     }
     Ok(raft)
+}
+
+/// Stands for election as soon as the others will vote, where the leader refuses connections: the engine would wait as long again,
+/// as it must for one that is only slow.
+async fn succeed(cluster: Arc<Cluster>, raft: Raft) {
+    let mut led = cluster.led.subscribe();
+    loop {
+        let known = raft.metrics().borrow().clone();
+        if known.running_state.is_err() {
+            return;
+        }
+        let voters = known.membership_config.voter_ids();
+        // Of two candidates in one term the engine prefers the greater number, so that one comes later.
+        let turn = voters
+            .filter(|it| Some(*it) != known.current_leader)
+            .zip(1..)
+            .find(|(it, _)| *it == cluster.node);
+        let patience =
+            Duration::from_millis(ELECTION_MS.1) + STAND_APART * turn.map_or(0, |(_, turn)| turn);
+        if timeout(patience, led.changed()).await.is_ok() || turn.is_none() {
+            continue;
+        }
+        let Some((leader, at)) =
+            known.membership_config.nodes().find(|(it, _)| Some(**it) == known.current_leader)
+        else {
+            continue;
+        };
+        let answer =
+            timeout(LOOK_TIMEOUT, cluster.ask::<Who>((None, &at.addr), Ask::Who, &[])).await;
+        let has_ended = answer.is_ok_and(|answer| answer.is_err_and(|unsent| unsent.is_refused));
+        if has_ended && raft.metrics().borrow().current_leader == Some(*leader) {
+            // An engine that has stopped has said why.
+            let _ = raft.trigger().elect().await;
+        }
+    }
 }
 
 /// Founds a cluster, or waits until this node belongs to one.

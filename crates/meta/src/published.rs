@@ -100,7 +100,10 @@ impl Published {
 
     /// Keeps the first reason why applying stopped; what follows are its consequences.
     pub(crate) fn stop(&self, reason: Fault) {
-        let _ = self.stopped.set(reason);
+        self.stopped.get_or_init(|| {
+            tracing::error!("{}", reason.message);
+            reason
+        });
     }
 
     /// Says that the catalog is about to be closed.

@@ -37,7 +37,10 @@ async fn ready(State(context): State<Arc<Context>>) -> impl IntoResponse {
         return (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned());
     }
     let cut_off = || context.storage.is_cut_off().then(|| CUT_OFF.to_owned());
-    match context.log_failing().or_else(cut_off) {
+    // Alone it serves what there is; in a cluster it would send calls to owners of the past.
+    let stale =
+        || context.brokers.as_ref().and(context.meta.failure()).map(|it| it.message.clone());
+    match context.log_failing().or_else(stale).or_else(cut_off) {
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         None => (StatusCode::OK, "ready\n".to_owned()),
     }
