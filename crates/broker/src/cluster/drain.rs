@@ -6,11 +6,13 @@
 
 use crate::clock::Clock;
 use crate::node::Node;
+use crate::topics::Topics;
 use danube_catalog::change::{AssignTopic, SetBrokerState};
 use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
 use danube_core::{Fault, NodeId, TopicName};
 use danube_meta::Meta;
 use futures::StreamExt;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -21,6 +23,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why such a broker takes no topics, in the official product's word.
 const STOPPING: &str = "sigterm_drain";
+/// For how many seconds in a row the log must refuse writes before its topics go.
+const FAILING_S: u32 = 10;
 
 /// Where the topics of `broker` go that are meant.
 ///
@@ -74,14 +78,19 @@ async fn move_one(node: &Node, assign: AssignTopic, until: Instant) -> Option<To
     stays.map(|(name, _)| name.clone())
 }
 
-/// Gives the topics of this broker away, while anybody takes them.
+/// Gives the topics of this broker away, and has it take none until its next start.
 pub(crate) async fn before_stop(node: &Node) {
+    give_all(node, STOPPING).await;
+}
+
+/// For as long as anybody takes them.
+async fn give_all(node: &Node, reason: &str) {
     let broker = node.meta.node();
     let is_last =
         |view: &Catalog| !view.brokers().any(|(id, it)| id != broker && it.takes_topics());
     let drain = async {
         if node.meta.view().broker(broker).is_some_and(Broker::takes_topics) {
-            let (state, reason) = (BrokerState::Draining, STOPPING.to_owned());
+            let (state, reason) = (BrokerState::Draining, reason.to_owned());
             let said =
                 timeout(CATALOG_TIMEOUT, node.change(SetBrokerState { broker, state, reason }));
             said.await.map_err(|_| Fault::retry("the catalog does not answer"))??;
@@ -94,10 +103,28 @@ pub(crate) async fn before_stop(node: &Node) {
         // It is alone, or the whole cluster stops.
         () = node.until(is_last) => {}
         drained = drain => match drained {
-            Ok((topics, 0)) => tracing::info!(topics, "other brokers serve its topics"),
+            Ok((topics, 0)) => tracing::info!(topics, reason, "other brokers serve its topics"),
             Ok((topics, stayed)) => tracing::warn!(topics, stayed, "not all topics have moved in time"),
             Err(fault) => tracing::warn!(%fault, "its topics stay on this broker"),
         },
+    }
+}
+
+/// Gives the topics of this broker away while its log cannot be written; never ends. Only a person has it take some again: a disk
+/// that has room because they left would have them come and go.
+pub(super) async fn when_failing(topics: Arc<Topics>) {
+    let mut failing_s = 0;
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if topics.store.failing().is_some() {
+            let of = Arc::clone(&topics);
+            let _ = super::blocking(move || of.store.probe()).await;
+        }
+        failing_s = topics.store.failing().map_or(0, |_| failing_s + 1);
+        if failing_s == FAILING_S {
+            failing_s = 0;
+            give_all(&topics, "its disk refuses writes").await;
+        }
     }
 }
 

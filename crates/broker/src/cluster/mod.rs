@@ -61,6 +61,7 @@ pub(crate) fn start(topics: &Arc<Topics>) {
         failover::run(of()).boxed(),
         recover::run(of()).boxed(),
         load::run(of()).boxed(),
+        drain::when_failing(of()).boxed(),
     ] {
         tokio::spawn(topics.stopping.clone().run_until_cancelled_owned(work));
     }

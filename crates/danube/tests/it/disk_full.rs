@@ -20,14 +20,14 @@ const MIB: usize = 1 << 20;
 const TRIES: usize = 24;
 
 /// A file system of 16 MiB for the journal of a broker, with a file in it that can go.
-struct Tight {
+pub struct Tight {
     at: TempDir,
     /// Keeps the namespace in which it is mounted; `None`: it is mounted for all to see.
     holder: Option<Child>,
 }
 
 impl Tight {
-    fn make() -> Tight {
+    pub fn make() -> Tight {
         let at = tempfile::tempdir().expect("a temporary directory can be made");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"])
@@ -75,9 +75,9 @@ impl Tight {
         }
     }
 
-    fn start(&self) -> Node {
+    pub fn start(&self, flags: &[&str]) -> Node {
         let wal_dir = self.at.path().join("wal");
-        let flags = ["--wal-dir", wal_dir.to_str().expect("a plain path")];
+        let flags = [&["--wal-dir", wal_dir.to_str().expect("a plain path")], flags].concat();
         match &self.holder {
             Some(holder) => {
                 let pid = holder.id().to_string();
@@ -89,7 +89,7 @@ impl Tight {
     }
 
     /// Fills what is left to the last byte.
-    fn fill(&self) {
+    pub fn fill(&self) {
         let mut size = MIB;
         for part in 0.. {
             match std::fs::write(self.seen().join(format!("rest-{part}")), vec![1; size]) {
@@ -130,7 +130,7 @@ impl Drop for Tight {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_cleanly_and_goes_on_once_there_is_room() {
     let tight = Tight::make();
-    let mut node = block_in_place(|| tight.start());
+    let mut node = block_in_place(|| tight.start(&[]));
     let at = node.addresses().clone();
     let mut control = Control::connect(&at.admin).await;
     let mut wire = Wire::connect(&at.broker).await;

@@ -43,6 +43,11 @@ impl Cluster {
     }
 
     fn start_as(is_secured: bool) -> Cluster {
+        Cluster::start_by(is_secured, &|_, flags| Node::start_with(flags))
+    }
+
+    /// `start` starts the broker of a place with its flags.
+    fn start_by(is_secured: bool, start: &(impl Fn(usize, &[&str]) -> Node + Sync)) -> Cluster {
         let home = tempfile::tempdir().expect("a directory");
         let config = home.path().join("danube.yml");
         // Small files, so that topics come and go while the log is sealed and compacted.
@@ -54,9 +59,10 @@ impl Cluster {
         let addresses = [(); 3].map(|()| raft_address());
         let (seeds, config) = (&addresses.join(","), config.to_str().expect("text"));
         let nodes = std::thread::scope(|scope| {
-            let starting = addresses.each_ref().map(|at| {
+            let starting = [0, 1, 2].map(|place| {
+                let at = &addresses[place];
                 let flags = ["--raft-addr", at, "--seed-nodes", seeds, "--config-file", config];
-                scope.spawn(move || Node::start_with(&flags))
+                scope.spawn(move || start(place, &flags))
             });
             starting.map(|node| node.join().expect("it starts"))
         });

@@ -128,3 +128,23 @@ fn a_manifest_means_the_same_at_a_broker_that_does_not_serve_its_topics() {
     let (code, said) = apply(&cluster, "{name: other, intent: event_stream}");
     assert!(code != 0 && said.contains("it has 1 message"), "{said}");
 }
+
+#[test]
+fn a_broker_whose_disk_is_full_gives_its_topics_away_with_all_that_it_has_acknowledged() {
+    let tight = crate::disk_full::Tight::make();
+    let cluster = Cluster::start_by(false, &|at, flags| {
+        if at == 0 { tight.start(flags) } else { crate::harness::Node::start_with(flags) }
+    });
+    let topics = [0, 1, 2].map(|at| format!("{JOBS}{at}"));
+    for topic in &topics {
+        cluster.ok(&format!("topics create {topic} --intent task_queue"));
+    }
+    let topic = topics.iter().find(|topic| cluster.owner(topic) == 0).expect("each has one");
+    tight.fill();
+    let publish = format!("topics publish {topic} -m {}", "x".repeat(100_000));
+    let acknowledged = (0..).take_while(|_| cluster.ctl(&publish).code == 0).count();
+    cluster.until("the topic has moved", |it| it.owner(topic) != 0);
+    assert_eq!(cluster.member(0)["reason"], "its disk refuses writes");
+    cluster.ok(&publish);
+    assert_eq!(cluster.payloads(topic).len(), acknowledged + 1);
+}
