@@ -116,6 +116,15 @@ class Secured(test_secured.Secured):
 
 
 class Owners(ClusterTestCase):
+    async def test_a_client_stays_with_the_address_that_it_has_dialled(self):
+        await self.producer(reliable=True)
+        behind_a_balancer = [("grpc.default_authority", "balancer.example:443")]
+        async with grpc.aio.insecure_channel(self.broker.url.split("://")[1], behind_a_balancer) as channel:
+            lookup = channel.unary_unary("/danube.Discovery/TopicLookup")
+            answer = await within("a lookup", lookup(bytes([0x12, len(self.topic)]) + self.topic.encode()))
+        self.assertIn(b"http://balancer.example:443", answer)
+        self.assertNotIn(self.broker.url.encode(), answer)
+
     async def test_an_owner_that_is_killed_and_comes_back_is_not_missed(self):
         producer = await self.producer(reliable=True)
         inbox = await self.open(kind=SubType.EXCLUSIVE)

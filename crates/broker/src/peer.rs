@@ -16,7 +16,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
-use tonic::codegen::http::{HeaderMap, Request, header};
+use tonic::codegen::http::{HeaderMap, Request, Uri, header};
 
 /// Producers on the compatible wire that are remembered of one connection.
 const PRODUCERS_MAX: usize = 10_000;
@@ -112,6 +112,8 @@ struct Known {
     wire: AtomicU8,
     /// What it calls itself.
     client: OnceLock<String>,
+    /// The address that it has dialled, which may be a load balancer's.
+    dialled: OnceLock<String>,
     /// Whom the token of its first call names.
     principal: OnceLock<Connected>,
     open: Mutex<Open>,
@@ -146,6 +148,7 @@ impl Peer {
             since: Clock::wall(),
             wire: AtomicU8::new(Wire::Silent as u8),
             client: OnceLock::new(),
+            dialled: OnceLock::new(),
             principal: OnceLock::new(),
             open: Mutex::default(),
         }))
@@ -173,6 +176,11 @@ impl Peer {
     /// What it calls itself; empty if it does not.
     pub(crate) fn client(&self) -> &str {
         self.0.client.get().map_or("", String::as_str)
+    }
+
+    /// The URL that it has dialled, if its first call says that with a port.
+    pub(crate) fn dialled(&self) -> Option<&str> {
+        self.0.dialled.get().map(String::as_str)
     }
 
     /// Whom its token names; empty where nobody is asked for one.
@@ -218,12 +226,17 @@ impl Peer {
     }
 
     /// Takes from a request what it says of its client: nothing, but for the first ones.
-    fn hear(&self, path: &str, headers: &HeaderMap) {
-        let wire = Wire::of(path) as u8;
+    fn hear(&self, uri: &Uri, headers: &HeaderMap) {
+        let wire = Wire::of(uri.path()) as u8;
         if wire <= self.0.wire.load(Relaxed) {
             return;
         }
         self.0.wire.fetch_max(wire, Relaxed);
+        if let (Some(scheme), Some(host), Some(port)) =
+            (uri.scheme_str(), uri.host(), uri.port_u16())
+        {
+            self.0.dialled.get_or_init(|| format!("{scheme}://{host}:{port}"));
+        }
         if let Some(client) = headers.get(header::USER_AGENT).and_then(|name| name.to_str().ok()) {
             self.0.client.get_or_init(|| client.chars().take(CLIENT_LEN_MAX).collect());
         }
@@ -265,7 +278,7 @@ impl Peer {
 /// Has the peer of a request hear it.
 pub(crate) fn hear<B>(request: Request<B>) -> Request<B> {
     if let Some(peer) = request.extensions().get::<Peer>() {
-        peer.hear(request.uri().path(), request.headers());
+        peer.hear(request.uri(), request.headers());
     }
     request
 }
@@ -324,7 +337,7 @@ mod tests {
             ("/danube.stream.v1.Stream/Session", "native"),
             ("/danube.control.v1.Control/Overview", "native"),
         ] {
-            peer.hear(path, &headers);
+            peer.hear(&Uri::from_static(path), &headers);
             assert_eq!((peer.wire(), peer.client()), (wire, "danube/1"), "{path}");
         }
     }

@@ -4,6 +4,7 @@
 use crate::cluster::gateway::Place;
 use crate::context::Context;
 use crate::guard::Caller;
+use crate::peer::Peer;
 use danube_core::{Fault, TopicName};
 use danube_wire::peer::BROKERS;
 use danube_wire::proto::danube as proto;
@@ -41,7 +42,12 @@ pub(super) async fn call(
         )));
     }
     if !caller.is_native {
-        return Ok(here());
+        // Who came by a load balancer stays with it, and so outlives this broker.
+        let stays = context.brokers.is_some() && context.options.proxy().is_none();
+        let dialled = caller.peer.as_ref().and_then(Peer::dialled).filter(|_| stays);
+        return Ok(
+            dialled.map_or_else(here, |url| answer(LookupType::Connect, url.to_owned(), None))
+        );
     }
     match Place::of(context, &view, &topic, PATH) {
         Place::Here => Ok(here()),
