@@ -19,7 +19,7 @@ pub struct Broker {
     url: String,
     admin_url: String,
     data_dir: PathBuf,
-    arguments: &'static [&'static str],
+    arguments: Vec<String>,
     child: Option<Child>,
     log: Arc<Mutex<String>>,
     // Last, so that the process is gone before its directory is.
@@ -33,14 +33,14 @@ impl Broker {
     }
 
     /// The same with more arguments.
-    pub async fn start_with(arguments: &'static [&'static str]) -> Broker {
+    pub async fn start_with(arguments: &[&str]) -> Broker {
         let home = tempfile::tempdir().expect("a temporary directory can be made");
         let host = own_loopback_address();
         let mut broker = Broker {
             url: format!("http://{host}:0"),
             admin_url: format!("http://{host}:0"),
             data_dir: home.path().join("data"),
-            arguments,
+            arguments: arguments.iter().map(ToString::to_string).collect(),
             child: None,
             log: Arc::default(),
             _home: home,
@@ -134,7 +134,7 @@ impl Broker {
             .args(["--http-addr", &format!("{host}:0")])
             .arg("--data-dir")
             .arg(&self.data_dir)
-            .args(self.arguments)
+            .args(&self.arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -189,7 +189,7 @@ async fn connect(url: &str) -> Channel {
 
 /// Each broker has a loopback address of its own, so that nobody takes its ports while it is down
 /// between a stop and a restart. All of 127.0.0.0/8 is loopback on Linux; elsewhere it is not.
-fn own_loopback_address() -> String {
+pub fn own_loopback_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     if !cfg!(target_os = "linux") {
         return "127.0.0.1".into();

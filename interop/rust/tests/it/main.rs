@@ -10,6 +10,7 @@ mod broker;
 mod cases;
 mod checklist;
 mod clients;
+mod cluster;
 mod key_shared;
 mod partitions;
 mod poison;

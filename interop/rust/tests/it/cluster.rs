@@ -1,0 +1,53 @@
+//! Three brokers, and a client that knows the one without topics.
+
+use crate::broker::{Broker, own_loopback_address};
+use crate::clients::*;
+use danube_client::SubType;
+use std::collections::BTreeSet;
+
+const TOPIC: &str = "/default/jobs";
+
+async fn number(broker: &Broker) -> String {
+    let listed = broker.ctl("brokers list").await;
+    let line = listed.lines().find(|line| line.contains(broker.url()));
+    line.and_then(|line| line.split(' ').next()).expect("it is listed").to_owned()
+}
+
+/// `KILLS=50` for as many as the design asks for.
+#[tokio::test]
+async fn owners_are_killed_one_after_the_other_and_no_call_fails() {
+    let seeds = [7650, 7651, 7652].map(|port| format!("{}:{port}", own_loopback_address()));
+    let start = async |at: usize| {
+        Broker::start_with(&["--raft-addr", &seeds[at], "--seed-nodes", &seeds.join(",")]).await
+    };
+    let (gateway, mut one, mut other) = tokio::join!(start(0), start(1), start(2));
+    let shared = gateway.file("../shared");
+    std::fs::create_dir(&shared).expect("made");
+    let shared = shared.canonicalize().expect("there");
+    gateway.ctl(&format!("brokers unload --broker-id {}", number(&gateway).await)).await;
+    gateway.ctl(&format!("cluster storage shared-fs --root {}", shared.display())).await;
+    gateway.ctl(&format!("topics create {TOPIC} --intent task_queue --persistence tier")).await;
+
+    // With the client's own patience, and no more.
+    let client = gateway.client().await;
+    let mut producer =
+        client.new_producer().with_topic(TOPIC).with_name("p").build().expect("complete");
+    within("the producer", producer.create()).await.expect("created");
+    let mut inbox = Who::new(TOPIC, "s", SubType::Shared, "c").open(&client).await;
+    let mut exchange = async |prefix: String| {
+        let mut missing = BTreeSet::from_iter(numbered(&prefix, 5));
+        send_all(&producer, &missing).await;
+        while !missing.is_empty() {
+            missing.remove(&text(&inbox.take().await));
+        }
+    };
+    exchange("first".to_owned()).await;
+    for kill in 0..std::env::var("KILLS").map_or(4, |kills| kills.parse().expect("a number")) {
+        let is_first =
+            gateway.ctl(&format!("topics describe {TOPIC}")).await.contains(&number(&one).await);
+        let owner = if is_first { &mut one } else { &mut other };
+        tokio::join!(exchange(format!("during {kill}")), owner.kill());
+        exchange(format!("after {kill}")).await;
+        owner.restart().await;
+    }
+}
