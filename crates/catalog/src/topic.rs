@@ -36,6 +36,9 @@ pub struct Topic {
     /// The broker that owns it once it is released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<NodeId>,
+    /// When it was last told to move. Level 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assigned_at: Option<WallMs>,
     /// Who takes it from the shared store, while its owner is away. Level 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<Failover>,
@@ -97,6 +100,7 @@ impl Topic {
             owner: NodeId::ALONE,
             epoch: Epoch(1),
             moving_to: None,
+            assigned_at: None,
             failover: None,
             created_at,
             delivery: settings.as_ref().map_or(delivery, |settings| settings.delivery),

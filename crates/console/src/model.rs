@@ -360,6 +360,7 @@ pub(crate) struct Move {
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) waits_for: String,
+    pub(crate) since: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

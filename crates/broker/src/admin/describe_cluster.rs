@@ -70,5 +70,15 @@ fn moving(view: &Catalog, name: &TopicName, topic: &Topic) -> Option<TopicMove> 
         (None, to) => (to?, "its copy from its owner"),
     };
     let waits_for = waits_for.to_owned();
-    Some(TopicMove { topic: name.to_string(), from: topic.owner.0, to: to.0, waits_for })
+    let since = match topic.failover {
+        Some(_) => view.broker(topic.owner).and_then(|it| it.away_since),
+        None => topic.assigned_at,
+    };
+    Some(TopicMove {
+        topic: name.to_string(),
+        from: topic.owner.0,
+        to: to.0,
+        waits_for,
+        since_ms: since.map(|at| at.0),
+    })
 }

@@ -42,7 +42,8 @@ pub struct AssignTopic {
 }
 
 impl AssignTopic {
-    pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
+    pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
+        let assigned_at = (catalog.level() >= super::TASKS_LEVEL).then_some(stamp.at);
         let (name, topic) = at_epoch(catalog, self.topic, self.epoch)?;
         if let Some(failover) = topic.failover {
             return Err(Fault::retry(format!(
@@ -54,6 +55,7 @@ impl AssignTopic {
             catalog.give(&name, self.to);
         } else {
             topic.moving_to = Some(self.to).filter(|to| *to != topic.owner);
+            topic.assigned_at = assigned_at;
         }
         Ok(assigned(catalog, name))
     }

@@ -107,11 +107,12 @@ fn moving(moves: &Moves) -> Markup {
             @if moves.moves.is_empty() { p { "No topic moves at the moment." } }
             @else {
                 table.cards {
-                    (heads("Topics that go to another broker", &["Topic", "From", "To", "Waits for"]))
+                    (heads("Topics that go to another broker", &["Topic", "From", "To", "Since", "Waits for"]))
                     tbody { @for one in &moves.moves { tr {
                         th scope="row" { (links::topic(&one.topic)) }
                         td data-label="From" { (one.from) }
                         td data-label="To" { (one.to) }
+                        td data-label="Since" { (one.since.as_deref().unwrap_or_default()) }
                         td data-label="Waits for" { (one.waits_for) }
                     } } }
                 }

@@ -6,6 +6,8 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
+use danube_core::WallMs;
+use danube_core::position::Rfc3339;
 use danube_wire::proto::control::TopicMove;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -28,6 +30,7 @@ struct Move {
     from: u64,
     to: u64,
     waits_for: String,
+    since: Option<String>,
 }
 
 impl Operation for Moves {
@@ -41,16 +44,28 @@ impl Operation for Moves {
 
     async fn run(self, session: &Session) -> Result<Moving, OpError> {
         let told = describe(session).await?;
-        let one = |TopicMove { topic, from, to, waits_for }| Move { topic, from, to, waits_for };
+        let one = |TopicMove { topic, from, to, waits_for, since_ms }| Move {
+            topic,
+            from,
+            to,
+            waits_for,
+            since: since_ms.map(|ms| Rfc3339(WallMs(ms)).to_string()),
+        };
         Ok(Moving { total: told.moves_total, moves: told.moves.into_iter().map(one).collect() })
     }
 }
 
 impl Output for Moving {
     fn text(&self) -> String {
-        let mut table = Table::new(&["TOPIC", "FROM", "TO", "WAITS FOR"]);
-        for Move { topic, from, to, waits_for } in &self.moves {
-            table.row([topic.clone(), from.to_string(), to.to_string(), waits_for.clone()]);
+        let mut table = Table::new(&["TOPIC", "FROM", "TO", "SINCE", "WAITS FOR"]);
+        for Move { topic, from, to, waits_for, since } in &self.moves {
+            table.row([
+                topic.clone(),
+                from.to_string(),
+                to.to_string(),
+                since.clone().unwrap_or_default(),
+                waits_for.clone(),
+            ]);
         }
         match self.total {
             0 => "no topic moves".to_owned(),
