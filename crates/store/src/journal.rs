@@ -137,6 +137,9 @@ impl Journal {
             }
             reserved = self.extend(bytes, priority);
         }
+        if reserved.is_err() {
+            self.shared.health.refusals.fetch_add(1, Relaxed);
+        }
         match &reserved {
             Err(error) if !self.shared.disk_full.swap(true, Relaxed) => {
                 tracing::warn!(%error, "the journal's disk is full; only what is small is taken");

@@ -113,15 +113,17 @@ async fn give_all(node: &Node, reason: &str) {
 /// Gives the topics of this broker away while its log cannot be written; never ends. Only a person has it take some again: a disk
 /// that has room because they left would have them come and go.
 pub(super) async fn when_failing(topics: Arc<Topics>) {
-    let mut failing_s = 0;
+    let (mut failing_s, mut refusals) = (0, 0);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if topics.store.failing().is_some() {
             let of = Arc::clone(&topics);
             let _ = super::blocking(move || of.store.probe()).await;
         }
-        failing_s = topics.store.failing().map_or(0, |_| failing_s + 1);
-        if failing_s == FAILING_S {
+        let is_failing = topics.store.failing().is_some();
+        let has_refused = std::mem::replace(&mut refusals, topics.store.refusals()) != refusals;
+        failing_s = if is_failing || topics.store.is_full() { failing_s + 1 } else { 0 };
+        if failing_s >= FAILING_S && (is_failing || has_refused) {
             failing_s = 0;
             give_all(&topics, "its disk refuses writes").await;
         }

@@ -6,6 +6,7 @@ use crate::error::AppendError;
 use crate::shared::Shared;
 use danube_core::WallMs;
 use parking_lot::Mutex;
+use std::sync::atomic::AtomicU64;
 
 /// Nothing can be written: no message, and no ack.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct Failing {
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     pub failing: Mutex<Option<Failing>>,
+    /// How often there was no room in the journal.
+    pub refusals: AtomicU64,
     /// Held by whoever probes.
     pub probing: Mutex<()>,
 }

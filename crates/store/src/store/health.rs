@@ -20,6 +20,12 @@ impl Store {
         self.shared.disk_full.load(Relaxed)
     }
 
+    /// How often a write has found no room. A disk counts as full until something large fits, however long
+    /// nobody tries: this tells whether it still is.
+    pub fn refusals(&self) -> u64 {
+        self.shared.health.refusals.load(Relaxed)
+    }
+
     /// Where nothing could be written, tries whether that is over: else a broker that is sent no
     /// more messages because of it would never know. Takes as long as the disk does; returns at once
     /// while somebody else is at it.

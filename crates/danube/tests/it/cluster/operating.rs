@@ -143,8 +143,8 @@ fn a_broker_whose_disk_is_full_gives_its_topics_away_with_all_that_it_has_acknow
     tight.fill();
     let publish = format!("topics publish {topic} -m {}", "x".repeat(100_000));
     let acknowledged = (0..).take_while(|_| cluster.ctl(&publish).code == 0).count();
-    cluster.until("the topic has moved", |it| it.owner(topic) != 0);
+    cluster.until("a producer that keeps trying gets through", |it| it.ctl(&publish).code == 0);
+    assert_ne!(cluster.owner(topic), 0);
     assert_eq!(cluster.member(0)["reason"], "its disk refuses writes");
-    cluster.ok(&publish);
     assert_eq!(cluster.payloads(topic).len(), acknowledged + 1);
 }
