@@ -46,3 +46,23 @@ class Failover(Case):
         await official.say("Ack", message)
         await asyncio.gather(self.until(ours, "done"), self.until(theirs, "done"))
         self.assertTrue(puppet.started.empty())
+
+    async def test_g2_a_stale_holder_is_known_behind_another_broker(self):
+        owner = await self.owner()
+        self.broker = next(broker for broker in self.brokers if broker is not owner)
+        first = await Official(self).subscribe("first")
+        await first.send(b"t")
+        message = await first.next()
+        second = await Official(self).subscribe("second")
+        await first.say("ExtendVisibility", message, extension_ms=1)
+        again = await second.next()
+        self.assertFalse((await first.say("ExtendVisibility", message)).success)
+        await first.say("Ack", message)
+        self.assertTrue((await second.say("ExtendVisibility", again)).success)
+
+    async def test_a_tree_shows_its_finished_tasks_after_a_move(self):
+        official = await Official(self).subscribe("c")
+        await official.send(b"t", root_msg_id="run")
+        await official.say("Ack", await official.next())
+        await self.broker.ctl("topics", "unload", JOBS)
+        self.assertIn("1 done", await self.broker.ctl("tasks", "tree", "run"))

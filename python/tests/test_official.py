@@ -72,6 +72,36 @@ class Calls(Case):
         await first.say("Nack", message)
         self.assertEqual(base64.b64decode((await second.next()).attributes[CHECKPOINT]), saved)
 
+    async def test_a_grant_outlasts_a_crash_where_the_topic_uses_leases(self):
+        await self.queue("")
+        first = await Official(self).subscribe("first")
+        await first.send(b"earlier")
+        message = await first.next()
+        await first.say("ExtendVisibility", message, extension_ms=5_000)
+        await first.say("Ack", message)
+        await self.crash()
+        await first.subscribe("first")
+        await first.send(b"running")
+        await first.send(b"read ahead")
+        held = [await first.next(), await first.next()]
+        await self.crash()
+        second = await Official(self).subscribe("second")
+        await second.send(b"new")
+        self.assertEqual((await second.next()).payload, b"new")
+        await first.subscribe("first")
+        for message in held:
+            self.assertTrue((await first.say("ExtendVisibility", message)).success)
+
+    async def test_g3_a_tombstone_stays_beyond_the_retention_time_while_its_tasks_wait(self):
+        await self.queue("", "retention: {time: 1ms}")
+        client = Official(self)
+        await client.send(b"cancelled", root_msg_id="old")
+        for root in ("old", *map(str, range(10))):
+            await client.consumers.CancelTaskTree(api.CancelTaskTreeRequest(topic_name=JOBS, root_msg_id=root))
+        await client.send(b"other")
+        await client.subscribe("c")
+        self.assertEqual((await client.next()).payload, b"other")
+
     async def test_g2_a_holder_that_has_lost_its_message_hears_so_and_changes_nothing(self):
         await self.queue("")
         first, second = [await Official(self).subscribe(name) for name in ("first", "second")]
@@ -82,6 +112,8 @@ class Calls(Case):
         late = await first.say("ExtendVisibility", message, extension_ms=1)
         self.assertEqual((late.success, late.new_deadline_ms), (False, 0))
         self.assertFalse((await first.say("ReportProgress", message, checkpoint=b"stale")).accepted)
+        await first.say("Nack", message)
+        await first.say("Ack", message)
         self.assertTrue((await second.say("ExtendVisibility", again)).success)
         await second.say("Nack", again)
         self.assertEqual(base64.b64decode((await first.next()).attributes[CHECKPOINT]), b"true")

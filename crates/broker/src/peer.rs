@@ -13,6 +13,7 @@ use danube_keys::CertificateDer;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -99,12 +100,17 @@ impl Serves for Role {
     }
 }
 
+/// Tells one connection of a client from all others, also where another broker hands its calls on. It gives no right.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Connection(pub(crate) u64);
+
 /// The client of one connection. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Peer(Arc<Known>);
 
 struct Known {
     address: SocketAddr,
+    connection: Connection,
     is_exposed: bool,
     certificates: Vec<CertificateDer<'static>>,
     is_broker: AtomicBool,
@@ -142,6 +148,7 @@ impl Peer {
     ) -> Peer {
         Peer(Arc::new(Known {
             address,
+            connection: Connection(RandomState::new().hash_one(address)),
             is_exposed,
             certificates,
             is_broker: AtomicBool::new(false),
@@ -156,6 +163,10 @@ impl Peer {
 
     pub(crate) fn address(&self) -> SocketAddr {
         self.0.address
+    }
+
+    pub(crate) fn connection(&self) -> Connection {
+        self.0.connection
     }
 
     /// Whether others can read along although this address speaks TLS.

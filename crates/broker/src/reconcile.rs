@@ -14,6 +14,7 @@ mod tests;
 use crate::cluster::transfer;
 use crate::node::CALL_TIMEOUT;
 use crate::schedules;
+use crate::topic::retention;
 use crate::topics::Topics;
 use danube_catalog::{Catalog, Topic};
 use danube_core::ownership::Drain;
@@ -39,7 +40,7 @@ pub(crate) fn start(topics: &Arc<Topics>) {
         let log = topics.store.topic(topic.id, topic.epoch);
         let is_subscribed = !topic.subscriptions.is_empty();
         let settings = topics.settings(&view, name, topic);
-        log.set_retention(settings.retention(is_subscribed));
+        log.set_retention(retention(&settings, &log, is_subscribed));
         log.set_persistence(settings.persistence.value);
         log.set_subscriptions(topic.subscriptions.values().map(|known| (known.id, known.start)));
     }
@@ -118,7 +119,7 @@ impl Step<'_> {
             let log = topics.store.topic(topic.id, topic.epoch);
             let is_subscribed = !topic.subscriptions.is_empty();
             let settings = topics.settings(view, name, topic);
-            log.set_retention(settings.retention(is_subscribed));
+            log.set_retention(retention(&settings, &log, is_subscribed));
             log.set_persistence(settings.persistence.value);
             let ids = |topic: &Topic| -> BTreeSet<_> {
                 topic.subscriptions.values().map(|known| known.id).collect()

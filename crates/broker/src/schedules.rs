@@ -8,7 +8,7 @@
 
 use crate::clock::Clock;
 use crate::schema::Tagged;
-use crate::topic::{REORDERS, TopicHandle, task_keys};
+use crate::topic::{Mark, TopicHandle, task_keys};
 use crate::topics::Topics;
 use bytes::Bytes;
 use danube_catalog::{AUDIT_TOPIC, Schedule, Topic};
@@ -86,7 +86,9 @@ async fn fire(topics: &Topics, id: TopicId) -> Result<Option<WallMs>, Fault> {
     let own: BTreeMap<_, _> =
         own.map(|(name, it)| (KeyHash::of(&format!("{name} {}", it.when())), (name, it))).collect();
     let (now, fired) = (Clock::wall(), task_keys(&topics.store.topic(id, topic.epoch)));
-    let removed = fired.keys().filter(|key| **key != REORDERS && !own.contains_key(key));
+    let removed = fired
+        .keys()
+        .filter(|key| !Mark::ALL.map(Mark::key).contains(key) && !own.contains_key(key));
     let mut notes: Vec<_> = removed.map(|key| note(*key, None)).collect();
     let mut due = Vec::new();
     for (key, (name, schedule)) in &own {

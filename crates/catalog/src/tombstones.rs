@@ -9,7 +9,7 @@ use danube_core::ids::WallMs;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Tombstones of one topic; the oldest gives way.
+/// Tombstones of one topic; the oldest gives way, and whoever proposes one sees to it that it may.
 pub const TOMBSTONES_MAX: usize = 65_536;
 
 /// A tree was cancelled.
@@ -43,6 +43,12 @@ impl Tombstones {
     /// That of a tree.
     pub fn get(&self, root: &str) -> Option<&Tombstone> {
         self.by_number.get(self.numbers.get(root)?)
+    }
+
+    /// The one that would give way to a tombstone for `root`.
+    pub fn displaced_by(&self, root: &str) -> Option<&Tombstone> {
+        let is_full = self.by_number.size() >= TOMBSTONES_MAX && self.get(root).is_none();
+        self.by_number.first().filter(|_| is_full).map(|(_, oldest)| oldest)
     }
 
     /// Those that came after these were `before`.
@@ -90,5 +96,21 @@ impl From<Vec<Tombstone>> for Tombstones {
 impl From<Tombstones> for Vec<Tombstone> {
     fn from(all: Tombstones) -> Vec<Tombstone> {
         all.by_number.values().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn none_gives_way_that_was_not_named_before() {
+        let mut all = Tombstones::default();
+        for root in (0..TOMBSTONES_MAX).map(|n| n.to_string()) {
+            assert_eq!(all.displaced_by(&root), None);
+            all.add(&root, "", WallMs(1), WallMs(0));
+        }
+        assert_eq!(all.displaced_by("7"), None);
+        assert_eq!(all.displaced_by("new").map(|it| &*it.root), Some("0"));
     }
 }

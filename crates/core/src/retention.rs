@@ -6,6 +6,7 @@
 //! | topic | finished messages | age | size |
 //! |---|---|---|---|
 //! | `task_queue` | may go at once | | |
+//! | `task_queue` with trees of tasks | stay | 1 hour | 512 MiB |
 //! | dead letters of any topic | stay | 30 days | |
 //! | `event_stream`, no intent | stay | 7 days | 10 GiB |
 //! | `audit_log` | stay | | |
@@ -15,7 +16,8 @@ use crate::intent::{Intent, StreamSettings};
 use crate::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+const HOUR_MS: u64 = 60 * 60 * 1000;
+const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// What a topic keeps. Whichever limit is reached first counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -35,6 +37,16 @@ impl Retention {
     /// Everything, for ever.
     pub const FOREVER: Retention =
         Retention { time_ms: None, bytes: None, drop_finished: false, past_unfinished: false };
+
+    /// The same for a topic that may have trees of tasks, which show their finished tasks only as long as these are kept.
+    #[must_use]
+    pub fn with_trees(self, has_trees: bool) -> Retention {
+        if !(has_trees && self.drop_finished) {
+            return self;
+        }
+        let (time_ms, bytes) = (self.time_ms.or(Some(HOUR_MS)), self.bytes.or(Some(512 << 20)));
+        Retention { time_ms, bytes, drop_finished: false, ..self }
+    }
 
     /// What `topic` keeps by default, given its stored intent document.
     pub fn by_default(topic: &TopicName, settings: Option<&StreamSettings>) -> Retention {

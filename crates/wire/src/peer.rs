@@ -25,6 +25,8 @@ pub const BROKERS: &str = "x-danube-brokers";
 
 /// The address of the client whose call was handed on.
 pub const CLIENT_ADDRESS: &str = "x-danube-client-address";
+/// A number that tells the connection of that client from others.
+pub const CLIENT_CONNECTION: &str = "x-danube-client-connection";
 /// Says that a call comes from another broker; in a secured cluster it has the introduction of that one.
 pub const HANDED_ON: &str = "x-danube-handed-on";
 /// Says in an answer that the broker does not serve the topic.

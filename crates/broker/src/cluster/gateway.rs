@@ -21,7 +21,7 @@ use danube_catalog::access::{Access, Resource};
 use danube_catalog::{Catalog, Topic};
 use danube_core::{Fault, NodeId, TopicName};
 use danube_wire::limit::REQUEST_LEN_MAX;
-use danube_wire::peer::{CLIENT_ADDRESS, not_here, was_handed_on, was_not_here};
+use danube_wire::peer::{CLIENT_ADDRESS, CLIENT_CONNECTION, not_here, was_handed_on, was_not_here};
 use danube_wire::status::to_status;
 use danube_wire::unary::{Client, Message, Outgoing, decode};
 use futures::future::BoxFuture;
@@ -174,6 +174,9 @@ pub(super) fn carried(metadata: &MetadataMap, extensions: &Extensions) -> Metada
         Some(address) => carried.insert(CLIENT_ADDRESS, address),
         None => carried.remove(CLIENT_ADDRESS),
     };
+    if let Some(peer) = extensions.get::<Peer>() {
+        carried.insert(CLIENT_CONNECTION, peer.connection().0.into());
+    }
     carried
 }
 

@@ -9,6 +9,7 @@
 
 use super::{blocking, peers};
 use crate::clock::Clock;
+use crate::topic::retention;
 use crate::topics::Topics;
 use bytes::Bytes;
 use danube_catalog::Topic;
@@ -234,7 +235,7 @@ pub(super) fn first_needed(topics: &Topics, log: &TopicLog) -> Offset {
     let (view, start) = (topics.meta.view(), log.bounds().start);
     let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
     let cursors = topic.subscriptions.values().map(|it| log.subscription(it.id, it.start).cursor());
-    let drops = topics.settings(&view, name, topic).retention(true).drop_finished;
+    let drops = retention(&topics.settings(&view, name, topic), log, true).drop_finished;
     cursors.min().filter(|_| drops).map_or(start, |cursor| cursor.max(start))
 }
 

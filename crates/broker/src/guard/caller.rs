@@ -7,11 +7,12 @@ use super::Pass;
 use super::about::About;
 use crate::cluster::gateway::AnswersFor;
 use crate::node::Node;
-use crate::peer::Peer;
+use crate::peer::{Connection, Peer};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, TopicName};
 use danube_keys::TokenOf;
+use danube_wire::peer::CLIENT_CONNECTION;
 use tonic::Request;
 
 /// The header in which our own tools say who uses them.
@@ -32,6 +33,8 @@ pub(crate) struct Caller {
     pub(crate) is_native: bool,
     /// Nobody, where no connection was needed.
     pub(crate) peer: Option<Peer>,
+    /// Their own, also behind another broker.
+    pub(crate) connection: Option<Connection>,
 }
 
 impl Caller {
@@ -44,7 +47,11 @@ impl Caller {
         };
         let is_native = request.metadata().contains_key(NATIVE_HEADER);
         let answers_for = request.extensions().get().cloned().unwrap_or_default();
-        Caller { who, name, is_native, answers_for, peer: request.extensions().get().cloned() }
+        let peer: Option<Peer> = request.extensions().get().cloned();
+        let told =
+            request.metadata().get(CLIENT_CONNECTION).and_then(|it| it.to_str().ok()?.parse().ok());
+        let connection = told.map(Connection).or(peer.as_ref().map(Peer::connection));
+        Caller { who, name, is_native, answers_for, peer, connection }
     }
 
     /// The sentence for a history: who they are, or else who they say made the thing.

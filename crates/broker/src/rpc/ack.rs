@@ -5,18 +5,18 @@
 
 use super::Settled;
 use crate::context::Context;
-use crate::topic::{Claim, Verdict};
+use crate::guard::Caller;
+use crate::topic::Verdict;
 use danube_core::Fault;
 use danube_wire::proto::danube as proto;
 use std::sync::Arc;
 
 pub(super) async fn call(
     context: &Arc<Context>,
+    caller: Caller,
     request: proto::AckRequest,
 ) -> Result<proto::AckResponse, Fault> {
     let settled = Settled::parse(request.msg_id, &request.subscription_name)?;
-    let handle = context.topics.get(&settled.topic).await?;
-    let claim = Claim::of(settled.offset, Verdict::Ack);
-    handle.settle(settled.subscription, vec![claim]).await?;
+    settled.claim(context, &caller, Verdict::Ack).await?;
     Ok(proto::AckResponse { request_id: request.request_id })
 }

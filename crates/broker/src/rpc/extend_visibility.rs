@@ -7,7 +7,7 @@ use super::Settled;
 use crate::clock::Clock;
 use crate::context::Context;
 use crate::guard::Caller;
-use crate::topic::{Claim, Verdict};
+use crate::topic::Verdict;
 use danube_core::Fault;
 use danube_core::delivery::Report;
 use danube_wire::proto::danube as proto;
@@ -19,28 +19,10 @@ pub(super) async fn call(
 ) -> Result<proto::ExtendVisibilityResponse, Fault> {
     let (of, asked) = (Settled::parse(request.msg_id, &request.subscription_name)?, Clock::wall());
     let report = Report { by_ms: request.extension_ms, ..Report::default() };
-    let held_ms = extend(context, &caller, of, report).await?;
+    let held_ms = of.claim(context, &caller, Verdict::Report(Box::new(report))).await?;
     Ok(proto::ExtendVisibilityResponse {
         request_id: request.request_id,
         success: held_ms.is_some(),
         new_deadline_ms: held_ms.map_or(0, |ms| asked.0.saturating_add(ms)),
     })
-}
-
-/// How long the caller holds the message from now on, in milliseconds, if it does.
-pub(super) async fn extend(
-    context: &Context,
-    caller: &Caller,
-    of: Settled,
-    mut report: Report,
-) -> Result<Option<u64>, Fault> {
-    let handle = context.topics.get(&of.topic).await?;
-    let roles = caller.peer.iter().flat_map(|peer| peer.roles(|_| false));
-    report.speakers = roles
-        .filter(|role| role.topic() == handle.identity().id)
-        .filter_map(|role| role.consumer())
-        .collect();
-    let claim = Claim::of(of.offset, Verdict::Report(Box::new(report)));
-    let outcomes = handle.settle(of.subscription, vec![claim]).await?;
-    Ok(outcomes.first().and_then(|outcome| outcome.held_ms))
 }

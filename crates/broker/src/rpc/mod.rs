@@ -26,6 +26,7 @@ use crate::answer::{admitted, attributed, method, unary};
 use crate::cluster::relay::{Messages, relay};
 use crate::context::Context;
 use crate::guard::Caller;
+use crate::topic::{Claim, Verdict};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName};
 use danube_wire::peer::{not_here, was_handed_on};
@@ -79,8 +80,8 @@ impl ConsumerService for Rpc {
             status
         })
     }));
-    unary!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
-    unary!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
+    attributed!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
+    attributed!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
     attributed!("ConsumerService", extend_visibility, extend_visibility::call, proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse);
     attributed!("ConsumerService", report_progress, report_progress::call, proto::ReportProgressRequest => proto::ReportProgressResponse);
     unary!("ConsumerService", cancel_task_tree, cancel_task_tree::call, proto::CancelTaskTreeRequest => proto::CancelTaskTreeResponse);
@@ -118,6 +119,19 @@ struct Settled {
 }
 
 impl Settled {
+    /// Tells the topic; answers how long the caller holds the message from now on, in milliseconds, if it has got more time.
+    async fn claim(
+        self,
+        context: &Context,
+        caller: &Caller,
+        verdict: Verdict,
+    ) -> Result<Option<u64>, Fault> {
+        let claim = Claim { connection: caller.connection, ..Claim::of(self.offset, verdict) };
+        let handle = context.topics.get(&self.topic).await?;
+        let outcomes = handle.settle(self.subscription, vec![claim]).await?;
+        Ok(outcomes.first().and_then(|outcome| outcome.held_ms))
+    }
+
     fn parse(id: Option<proto::MsgId>, subscription: &str) -> Result<Settled, Fault> {
         let id = id.ok_or_else(|| Fault::invalid("msg_id is missing; send it as received"))?;
         Ok(Settled {

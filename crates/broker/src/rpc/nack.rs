@@ -2,7 +2,8 @@
 
 use super::Settled;
 use crate::context::Context;
-use crate::topic::{Claim, Verdict};
+use crate::guard::Caller;
+use crate::topic::Verdict;
 use danube_core::Fault;
 use danube_wire::limit::cut_reason;
 use danube_wire::proto::danube as proto;
@@ -10,12 +11,12 @@ use std::sync::Arc;
 
 pub(super) async fn call(
     context: &Arc<Context>,
+    caller: Caller,
     request: proto::NackRequest,
 ) -> Result<proto::NackResponse, Fault> {
     let settled = Settled::parse(request.msg_id, &request.subscription_name)?;
-    let handle = context.topics.get(&settled.topic).await?;
     let reason = request.reason.map(|reason| cut_reason(&reason).to_owned());
     let verdict = Verdict::Nack { delay_ms: request.delay_ms, reason };
-    handle.settle(settled.subscription, vec![Claim::of(settled.offset, verdict)]).await?;
+    settled.claim(context, &caller, verdict).await?;
     Ok(proto::NackResponse { request_id: request.request_id })
 }

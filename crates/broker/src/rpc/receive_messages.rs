@@ -42,10 +42,10 @@ async fn open(
     let unknown = || Fault::not_found(format!("no topic here has a consumer {consumer}"));
     let topic = consumer.topic().ok_or_else(unknown)?;
     let handle = context.topics.get_by_id(topic).await?.ok_or_else(unknown)?;
-    let (peer, pass) = (caller.peer.clone(), caller.pass());
+    let (peer, wire, pass) =
+        (caller.peer.clone(), Wire::Compatible(caller.connection), caller.pass());
     pass.allow(context, Permission::Consume, &handle.identity().name)?;
-    let OpenedStream { reader, subscription, envelope, .. } =
-        handle.open(consumer, Wire::Compatible).await?;
+    let OpenedStream { reader, subscription, envelope, .. } = handle.open(consumer, wire).await?;
     let role = Arc::new(Role::Consumer { topic, subscription, id: Some(consumer) });
     if let Some(peer) = peer {
         let server: Weak<Role> = Arc::downgrade(&role);

@@ -1,9 +1,9 @@
 //! `ConsumerService/ReportProgress`: an extension, with a checkpoint that is as durable as the message.
 
 use super::Settled;
-use super::extend_visibility::extend;
 use crate::context::Context;
 use crate::guard::Caller;
+use crate::topic::Verdict;
 use danube_core::Fault;
 use danube_core::delivery::Report;
 use danube_wire::proto::danube as proto;
@@ -16,6 +16,6 @@ pub(super) async fn call(
     let of = Settled::parse(request.msg_id, &request.subscription_name)?;
     let checkpoint = Some(request.checkpoint).filter(|it| !it.is_empty()).map(Into::into);
     let report = Report { by_ms: request.extension_ms, checkpoint, ..Report::default() };
-    let accepted = extend(context, &caller, of, report).await?.is_some();
+    let accepted = of.claim(context, &caller, Verdict::Report(Box::new(report))).await?.is_some();
     Ok(proto::ReportProgressResponse { request_id: request.request_id, accepted })
 }

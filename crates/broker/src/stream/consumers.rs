@@ -219,7 +219,7 @@ fn claims(request: proto::Settle, consumer: ConsumerId) -> (Vec<proto::Range>, V
         let number = range.attempt;
         let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
         let end = first.plus(range.count.into());
-        (range, Claim { first, end, attempt, verdict })
+        (range, Claim { first, end, attempt, connection: None, verdict })
     };
     reports.chain(acks).chain(nacks).chain(extensions).chain(parks).chain(rest).map(claim).unzip()
 }

@@ -9,7 +9,7 @@ use crate::clock::Clock;
 use crate::context::Context;
 use crate::guard::Caller;
 use crate::scan;
-use crate::topic::{Wanted, reorders};
+use crate::topic::{Mark, Wanted};
 use danube_catalog::Topic;
 use danube_catalog::access::Permission::ReadPayload;
 use danube_core::task::{STATES, TaskId, attribute, has_ended};
@@ -79,7 +79,9 @@ pub(super) async fn call(
 fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
     let is_declared = topic.settings.as_ref().is_some_and(|it| it.intent == Intent::TaskQueue)
         || !topic.overrides.queue.is_empty();
-    log.count() > 0 && !name.is_dead_letter() && (is_declared || reorders(log))
+    log.count() > 0
+        && !name.is_dead_letter()
+        && (is_declared || Mark::ALL.iter().any(|mark| mark.is_in(log)))
 }
 
 /// # Errors

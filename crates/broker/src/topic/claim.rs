@@ -7,6 +7,7 @@
 
 use super::message::Reply;
 use super::stream::Granted;
+use crate::peer::Connection;
 use danube_core::delivery::{Answer, AttemptId, Event, Park, REASON_LEN_MAX, Report};
 use danube_core::{ConsumerId, Fault, Offset};
 use std::sync::Arc;
@@ -23,6 +24,8 @@ pub(crate) struct Claim {
     pub(crate) end: Offset,
     /// Which delivery of each is meant, where the wire can say so.
     pub(crate) attempt: Option<AttemptId>,
+    /// Where it cannot: over which connection the client has spoken.
+    pub(crate) connection: Option<Connection>,
     pub(crate) verdict: Verdict,
 }
 
@@ -73,7 +76,7 @@ pub(crate) struct Outcome {
 impl Claim {
     /// Of one message, by a client that cannot say which delivery it means.
     pub(crate) fn of(offset: Offset, verdict: Verdict) -> Claim {
-        Claim { first: offset, end: offset.next(), attempt: None, verdict }
+        Claim { first: offset, end: offset.next(), attempt: None, connection: None, verdict }
     }
 
     /// What the engine is told, message by message.

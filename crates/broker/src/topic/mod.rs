@@ -16,6 +16,7 @@ mod dispatch;
 mod entrance;
 mod fanout;
 mod handle;
+mod marks;
 mod message;
 mod producers;
 mod publish;
@@ -31,13 +32,14 @@ pub(crate) use claim::{Claim, Outcome, Verdict, park, words};
 pub(crate) use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};
 pub(crate) use handle::{Attached, ClientHandle, Stay, TopicHandle};
+pub(crate) use marks::{Mark, retention, task_keys};
 pub(crate) use message::{
     AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe,
 };
 pub(crate) use route::{Home, Route};
 pub use stream::ConsumerStream;
 pub(crate) use stream::{Ended, QueueReader, Terms, Wire};
-pub(crate) use tasks::{REORDERS, SeenTask, Wanted, reorders, task_keys};
+pub(crate) use tasks::{SeenTask, Wanted};
 pub(crate) use vitals::Vital;
 
 use arc_swap::ArcSwap;

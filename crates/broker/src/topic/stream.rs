@@ -7,8 +7,9 @@
 //! Law: nothing here waits. The queue's bound is kept by who pushes: the subscription engine never
 //! hands out more than [`Wire::queue_len_max`], and the fan-out drops the oldest.
 
+use super::Mark;
 use crate::cluster::lease::Ownership;
-use crate::peer::Role;
+use crate::peer::{Connection, Role};
 use danube_core::delivery::AttemptId;
 use danube_core::ownership::Drain;
 use danube_core::task::attribute::ROOT;
@@ -31,7 +32,7 @@ use tonic::Status;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wire {
     /// An official client: it has a buffer of its own, and its acks name no delivery.
-    Compatible,
+    Compatible(Option<Connection>),
     /// A client of `danube.stream.v1`, which says how much it takes and which delivery it means.
     Native {
         /// Messages that its subscription is to have out at most.
@@ -45,7 +46,7 @@ impl Wire {
     /// Deliveries of a reliable subscription that may wait in one consumer's queue.
     pub(super) fn queue_len_max(self) -> u32 {
         match self {
-            Wire::Compatible => 32,
+            Wire::Compatible(_) => 32,
             Wire::Native { .. } => 1024,
         }
     }
@@ -54,7 +55,7 @@ impl Wire {
     pub(super) fn drained_max(self) -> u32 {
         match self {
             // The attempts that its client holds back for the application begin one after the other.
-            Wire::Compatible => 1,
+            Wire::Compatible(_) => 1,
             // Who takes over from it must know what it has.
             Wire::Native { concurrency: Some(_), .. } => 1,
             Wire::Native { .. } => self.queue_len_max() / 2,
@@ -136,8 +137,8 @@ pub(super) struct Signals {
     waits: AtomicBool,
     /// Something has completed that the actor did not look at.
     has_completed: AtomicBool,
-    /// The topic has had a message with queue attributes.
-    reorders: AtomicBool,
+    /// Which ones the topic has, whether or not its log says so yet.
+    marks: [AtomicBool; Mark::ALL.len()],
     drained: Mutex<Drained>,
     closed: Mutex<Vec<StreamKey>>,
 }
@@ -155,14 +156,14 @@ impl Signals {
         self.wake.notify_one();
     }
 
-    /// Whether the topic has had a message with queue attributes.
-    pub(super) fn reorders(&self) -> bool {
-        self.reorders.load(Ordering::Acquire)
+    pub(super) fn has(&self, mark: Mark) -> bool {
+        self.marks[mark as usize].load(Ordering::Acquire)
     }
 
-    pub(super) fn set_reorders(&self) {
-        self.reorders.store(true, Ordering::Release);
-        self.wake();
+    pub(super) fn mark(&self, mark: Mark) {
+        if !self.marks[mark as usize].swap(true, Ordering::AcqRel) {
+            self.wake();
+        }
     }
 
     /// Tells the actor to end.
@@ -342,6 +343,8 @@ pub(super) struct ConsumerQueue {
     shared: Arc<Shared>,
     /// Deliveries that one step makes, to be added together.
     aside: Vec<(u64, Delivered)>,
+    /// That of an official client.
+    pub(super) connection: Option<Connection>,
 }
 
 /// The connection's end of a consumer's queue.
@@ -399,7 +402,7 @@ impl ConsumerQueue {
             is_clean,
             revoke: OnceLock::new(),
         });
-        ConsumerQueue { shared, aside: Vec::new() }
+        ConsumerQueue { shared, aside: Vec::new(), connection: None }
     }
 
     pub(super) fn generation(&self) -> u64 {

@@ -2,29 +2,13 @@
 //!
 //! Law: a topic knows that its messages may go out of order before the first such message is in its log.
 
-use super::TopicHandle;
 use super::claim::Claim;
 use super::message::{Message, Reply};
+use super::{Mark, TopicHandle};
 use crate::clock::Clock;
 use danube_core::delivery::Standing;
-use danube_core::delivery::records::Keyed;
-use danube_core::task::{KeyHash, Task, attribute};
-use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName};
-use danube_store::TopicLog;
-use std::collections::BTreeMap;
-
-/// Among [`task_keys`]: the topic has had a message with queue attributes.
-pub(crate) const REORDERS: KeyHash = KeyHash([0; 16]);
-
-/// What the broker has noted in a topic's log: [`REORDERS`], and how far each schedule has fired.
-pub(crate) fn task_keys(log: &TopicLog) -> BTreeMap<KeyHash, Keyed> {
-    log.subscription(SubscriptionId::TASKS, Offset(0)).tasks().keys.clone()
-}
-
-/// Whether the topic has had a message with queue attributes.
-pub(crate) fn reorders(log: &TopicLog) -> bool {
-    task_keys(log).contains_key(&REORDERS)
-}
+use danube_core::task::{Task, attribute};
+use danube_core::{Fault, Offset, SubscriptionName};
 
 pub(crate) enum TaskCall {
     /// How many deliveries the tombstone of this tree has taken away.
@@ -89,9 +73,9 @@ impl TopicHandle {
                 attribute::DELIVER_AT
             )));
         }
-        if task.reorders && !self.0.signals.reorders() {
+        if task.reorders && !self.0.signals.has(Mark::Reorders) {
             self.0.home.check_tasks().map_err(|it| refuse(it.message))?;
-            self.0.signals.set_reorders();
+            self.0.signals.mark(Mark::Reorders);
         }
         Ok(())
     }

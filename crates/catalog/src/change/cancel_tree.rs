@@ -22,6 +22,9 @@ pub struct CancelTree {
     pub root: String,
     /// Why, for people.
     pub reason: String,
+    /// The topic has unfinished messages that are older than its retention time, so no tombstone goes for its age. Level 14.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_expired: bool,
 }
 
 impl CancelTree {
@@ -46,7 +49,11 @@ impl CancelTree {
         for name in catalog.partitions(&self.topic) {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             let by_default = Retention::by_default(&name, topic.settings.as_ref()).time_ms;
-            let kept_ms = topic.overrides.retention_time_ms.or(by_default).filter(|ms| *ms > 0);
+            let kept_ms = topic
+                .overrides
+                .retention_time_ms
+                .or(by_default)
+                .filter(|ms| *ms > 0 && !self.keeps_expired);
             let kept_from = WallMs(kept_ms.map_or(0, |ms| stamp.at.0.saturating_sub(ms)));
             topic.cancelled.add(&self.root, &self.reason, stamp.at, kept_from);
             topics.push(TopicRef { id: topic.id, name });

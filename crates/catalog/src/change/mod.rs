@@ -120,7 +120,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The highest format level that this version can apply.
-pub const LEVEL: u32 = 13;
+pub const LEVEL: u32 = 14;
 
 /// What the proposer stamped on a command, so that nobody reads a clock while applying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -383,6 +383,7 @@ impl Change {
             | Change::FinalizeUpgrade(_)
             | Change::RemoveBroker(_) => 11,
             Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
+            Change::CancelTree(change) if change.keeps_expired => 14,
             Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
     }

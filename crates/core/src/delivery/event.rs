@@ -174,6 +174,8 @@ pub enum Event {
     },
     /// The topic has messages with queue attributes, or a policy to the same effect. It stays so.
     Reorders,
+    /// Clients that read ahead use leases on this topic: what they are given is recorded, as for workers. It stays so.
+    UsesLeases,
     /// The topic's policy for its tasks is another one now.
     QueueChanged(Arc<QueuePolicy>),
     /// The dead-letter copy is as durable as its topic promises.
@@ -232,8 +234,6 @@ pub struct Report {
     pub checkpoint: Option<Arc<[u8]>>,
     /// The same.
     pub status: Option<Arc<str>>,
-    /// Where the wire names no delivery: the consumers on the speaker's connection. None where that is not known.
-    pub speakers: Vec<ConsumerId>,
 }
 
 /// How a task is to wait.

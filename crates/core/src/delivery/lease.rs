@@ -1,6 +1,6 @@
 //! Leases that outlast their stream and their broker.
 //!
-//! They are those of workers, and of whoever has reported progress or asked for much more time. Where the holder's stream
+//! They are those of workers, and of official clients on a topic where these ask for more time. Where the holder's stream
 //! breaks, or the engine starts anew, such a message stays in flight; it goes to another only if its holder stays away.
 //!
 //! Law: a lease is recorded exactly while its message is out with that holder.
@@ -9,7 +9,6 @@ use super::event::{Answer, AttemptId, Report};
 use super::on_extend::saturated;
 use super::records::{Lease, TaskStep};
 use super::slot::{AWAY, SlotId, State, StreamNo};
-use super::stream::Stream;
 use super::{Effect, Subscription};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::SubscriptionType;
@@ -50,25 +49,63 @@ impl Subscription {
         }
     }
 
-    /// Records the delivery of a message to a worker.
-    pub(super) fn grant(
+    /// What clients that read ahead have at this moment is theirs like what they get later.
+    pub(super) fn on_uses_leases(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        if std::mem::replace(&mut self.uses_leases, true) {
+            return;
+        }
+        for id in self.slots_that(|slot| slot.state().is_out() && self.lease(slot.offset).is_none())
+        {
+            let stream = self.holder(id).and_then(|holder| self.streams.of(holder.consumer));
+            if stream.is_some_and(|stream| stream.ahead.is_some()) {
+                self.grant(now, id, out);
+            }
+        }
+    }
+
+    /// Records a delivery of which its holder has not spoken yet.
+    pub(super) fn grant(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
+        let Some(holder) = self.holder(id) else { return };
+        let holder = AttemptId { epoch: self.lease_epoch, ..holder };
+        self.record_lease(id, holder, self.wall(now), WallMs(0), out);
+    }
+
+    /// Records that a message in flight is its holder's until `end`.
+    fn promise(&mut self, id: SlotId, end: Tick, out: &mut Vec<Effect>) {
+        let Some(holder) = self.holder(id) else { return };
+        let until = self.wall(end);
+        let since = WallMs(until.0.saturating_sub(self.slots.get(id).held_ms.into()));
+        self.record_lease(id, holder, since, until, out);
+    }
+
+    fn record_lease(
         &mut self,
-        now: Tick,
         id: SlotId,
-        consumer: ConsumerId,
+        AttemptId { number: attempt, consumer, epoch }: AttemptId,
+        since: WallMs,
+        until: WallMs,
         out: &mut Vec<Effect>,
     ) {
         let slot = self.slots.get(id);
-        let lease = Lease {
-            consumer,
-            attempt: slot.attempts.saturating_add(1),
-            epoch: self.lease_epoch,
-            since: self.wall(now),
-            until: WallMs(0),
-            key: self.gate.key(slot.key),
-            root: self.roots.get(&slot.offset).cloned(),
-        };
+        let (key, root) = (self.gate.key(slot.key), self.roots.get(&slot.offset).cloned());
+        let lease = Lease { consumer, attempt, epoch, since, until, key, root };
         self.record(TaskStep::Leased(slot.offset, lease).into(), out);
+    }
+
+    /// Whether a client that cannot name its delivery has lost the lease of a message to another. It is known by its
+    /// connection, whose consumers `is_own` picks: that has some, and the holder is none of them.
+    ///
+    /// A proxy may send calls over the connection of another consumer, so nobody is refused for a first delivery.
+    pub fn is_superseded(&self, offset: Offset, is_own: impl Fn(ConsumerId) -> bool) -> bool {
+        let Some(lease) = self.lease(offset) else { return false };
+        // A holder without a stream may be just about to open one on that connection.
+        let Some(holder) = self.streams.of(lease.consumer) else { return false };
+        let was_out_before = lease.attempt > 1
+            || self.progress.tasks().saved.get(&offset).is_some_and(|it| it.answer.is_some());
+        holder.concurrency.is_some()
+            || (was_out_before
+                && !is_own(holder.consumer)
+                && self.streams.iter().any(|stream| is_own(stream.consumer)))
     }
 
     /// Workers whose queues have something while another worker is free, each with the first ticket there. A worker of many
@@ -124,6 +161,29 @@ impl Subscription {
         }
     }
 
+    /// Inherited leases of which a client that reads ahead has never spoken may still be in its buffer. Their time runs one after
+    /// the other, as it did before.
+    pub(super) fn inherit_ahead(&mut self, number: StreamNo) {
+        let inherited = self.streams.get(number).into_iter().flat_map(|it| &it.inherited);
+        let granted = |offset: &Offset| {
+            let lease = self.lease(*offset).filter(|it| !it.is_extended())?;
+            let id = self.slots.find(*offset)?;
+            matches!(self.slots.get(id).state(), State::InFlight { stream, .. } if stream == number)
+                .then_some((lease.since, id))
+        };
+        let mut buffered: Vec<_> = inherited.filter_map(granted).collect();
+        buffered.sort_by_key(|(since, _)| *since);
+        for (_, id) in buffered {
+            self.tickets += 1;
+            let (slot, ticket) = (self.slots.get_mut(id), self.tickets);
+            slot.attempts = slot.attempts.saturating_sub(1);
+            self.put(id, State::Queued { stream: number, ticket });
+            if let Some(ahead) = self.streams.get_mut(number).and_then(|it| it.ahead.as_mut()) {
+                ahead.push_back((id, ticket));
+            }
+        }
+    }
+
     pub(super) fn on_reclaimed(&mut self, consumer: ConsumerId, out: &mut Vec<Effect>) {
         let stream = self.streams.number(consumer).and_then(|number| self.streams.get_mut(number));
         for offset in stream.map(|stream| std::mem::take(&mut stream.inherited)).unwrap_or_default()
@@ -136,6 +196,25 @@ impl Subscription {
         }
     }
 
+    /// An extension by a client that names its deliveries. It says anew what it holds after a restart, so short ones need no record.
+    pub(super) fn on_renewed(
+        &mut self,
+        now: Tick,
+        offset: Offset,
+        attempt: Option<AttemptId>,
+        by_ms: u64,
+        out: &mut Vec<Effect>,
+    ) -> Answer {
+        let answer = self.on_extended(now, offset, attempt, by_ms, out);
+        if let Answer::Extended { for_ms } = answer
+            && self.lease(offset).is_some_and(|it| for_ms >= RECORDED_MS_MIN || it.is_extended())
+            && let Some(id) = self.slots.find(offset)
+        {
+            self.promise(id, now.after_ms(for_ms), out);
+        }
+        answer
+    }
+
     pub(super) fn on_reported(
         &mut self,
         now: Tick,
@@ -144,40 +223,16 @@ impl Subscription {
         report: Report,
         out: &mut Vec<Effect>,
     ) -> Answer {
-        let Report { by_ms, checkpoint, status, speakers } = report;
+        let Report { by_ms, checkpoint, status } = report;
         let Some(id) = self.slots.find(offset) else { return Answer::Stale };
-        let Some(holder) = self.holder(id) else { return Answer::Stale };
-        // A holder without a stream may be just about to open one on that connection.
-        let is_another = |stream: &Stream| {
-            stream.concurrency.is_some()
-                || !(speakers.is_empty() || speakers.contains(&holder.consumer))
-        };
-        if attempt.is_none() && self.streams.of(holder.consumer).is_some_and(is_another) {
-            return Answer::Stale;
-        }
         let left_ms =
             self.slots.get(id).state().timer().map_or(0, |until| until.0.saturating_sub(now.0));
         let by_ms =
             if by_ms > 0 { by_ms } else { left_ms.max(self.config.policy.ack_timeout_ms).max(1) };
         let answer = self.on_extended(now, offset, attempt, by_ms, out);
         let Answer::Extended { for_ms } = answer else { return answer };
-        let has_news = checkpoint.is_some() || status.is_some();
-        if has_news || for_ms >= RECORDED_MS_MIN || self.lease(offset).is_some() {
-            let (slot, until) = (self.slots.get(id), self.wall(now.after_ms(for_ms)));
-            let since = WallMs(until.0.saturating_sub(slot.held_ms.into()));
-            let AttemptId { number: attempt, consumer, epoch } = holder;
-            let lease = Lease {
-                consumer,
-                attempt,
-                epoch,
-                since,
-                until,
-                key: self.gate.key(slot.key),
-                root: self.roots.get(&slot.offset).cloned(),
-            };
-            self.record(TaskStep::Leased(offset, lease).into(), out);
-        }
-        if has_news {
+        self.promise(id, now.after_ms(for_ms), out);
+        if checkpoint.is_some() || status.is_some() {
             let reported = self.wall(now);
             self.save(offset, out, |saved| {
                 saved.reported = reported;

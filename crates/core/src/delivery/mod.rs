@@ -188,6 +188,8 @@ pub struct Subscription {
     horizon: Offset,
     /// That of the next lease.
     lease_epoch: u32,
+    /// See [`Event::UsesLeases`].
+    uses_leases: bool,
     deferred: Deferred,
     /// The trees of messages that were read and are not finished.
     roots: BTreeMap<Offset, Arc<str>>,
@@ -230,6 +232,7 @@ impl Subscription {
             first_tail: tail,
             horizon: Offset(0),
             lease_epoch: 0,
+            uses_leases: false,
             deferred: Deferred::default(),
             roots: BTreeMap::new(),
         }
@@ -309,7 +312,7 @@ impl Subscription {
                 return self.on_nacked(now, offset, attempt, delay_ms, reason, out);
             }
             Event::Extended { offset, attempt, by_ms } => {
-                return self.on_extended(now, offset, attempt, by_ms, out);
+                return self.on_renewed(now, offset, attempt, by_ms, out);
             }
             Event::Reported { offset, attempt, report } => {
                 return self.on_reported(now, offset, attempt, *report, out);
@@ -320,6 +323,7 @@ impl Subscription {
             Event::Resumed { offset, answer } => return self.on_resumed(offset, answer, out),
             Event::Cancelled { root, offset } => self.on_cancelled(&root, offset, out),
             Event::Reorders => self.on_reorders(out),
+            Event::UsesLeases => self.on_uses_leases(now, out),
             Event::QueueChanged(policy) => self.on_queue_changed(policy),
             Event::DeadLettered { offset } => self.on_dead_lettered(offset, out),
             Event::DeadLetterFailed { offset, reason } => {
@@ -420,9 +424,9 @@ impl Subscription {
             if !stream.has_room() {
                 self.gate.room_changed(number, false);
             }
-            if stream.concurrency.is_some() {
+            if stream.concurrency.is_some() || (self.uses_leases && stream.ahead.is_some()) {
                 stream.inherited.remove(&self.slots.get(id).offset);
-                self.grant(now, id, consumer, out);
+                self.grant(now, id, out);
             }
         }
         let slot = self.slots.get(id);

@@ -1,7 +1,8 @@
 //! Acks: they settle a message wherever it is, or, from who can say so, one delivery.
 //!
 //! The compatible wire cannot say which delivery an ack is for, so an ack by anybody who was given
-//! the message counts. The native wire says it, and then only the present holder is heard.
+//! the message counts, unless it [is superseded](Subscription::is_superseded).
+//! The native wire says it, and then only the present holder is heard.
 //!
 //! Law: an ack for a settled offset, or one that nobody can have been given since the last seek,
 //! changes nothing; nor does one for a delivery that is over. Who had a message when the broker

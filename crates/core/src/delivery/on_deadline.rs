@@ -29,7 +29,7 @@ impl Subscription {
                 out.push(Effect::Note(Note::AckTimeout(offset)));
                 let delay_ms = self.redelivery_delay_ms(id, None);
                 self.fail(now, id, ACK_TIMEOUT.to_owned(), delay_ms, out);
-                self.relieve(stream);
+                self.relieve(stream, offset, out);
             }
             State::Delayed { .. } => self.put(id, State::Ready),
             State::DeadLettering { .. } => self.dead_letter(id, out),

@@ -6,9 +6,10 @@
 //! later one. What a lost consumer held is ready again at once, but for its recorded leases.
 
 use super::on_extend::saturated;
+use super::records::Lease;
 use super::slot::{SlotId, State, StreamNo};
 use super::{Effect, Note, Step, Subscription};
-use crate::ids::{ConsumerId, Tick};
+use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
 
 /// Recorded reason of a delivery whose consumer went away.
@@ -61,10 +62,11 @@ impl Subscription {
     }
 
     pub(super) fn on_reads_ahead(&mut self, consumer: ConsumerId) {
-        let number = self.streams.number(consumer);
-        if let Some(stream) = number.and_then(|number| self.streams.get_mut(number)) {
+        let Some(number) = self.streams.number(consumer) else { return };
+        if let Some(stream) = self.streams.get_mut(number) {
             stream.ahead.get_or_insert_default();
         }
+        self.inherit_ahead(number);
     }
 
     /// An application that has nothing in its hands takes the next of what its client holds.
@@ -92,14 +94,17 @@ impl Subscription {
     }
 
     /// An application let its time run out. What its client holds besides goes to others, if there
-    /// are any, and nobody is blamed for it.
-    pub(super) fn relieve(&mut self, number: StreamNo) {
+    /// are any, and nobody is blamed for it. So does what it has inherited, which may never have reached it.
+    pub(super) fn relieve(&mut self, number: StreamNo, offset: Offset, out: &mut Vec<Effect>) {
         let others = self.config.kind == SubscriptionType::Shared && self.streams.len() > 1;
-        let Some(stream) = self.streams.get_mut(number).filter(|_| others) else { return };
+        let Some(stream) = self.streams.get_mut(number) else { return };
+        if !stream.inherited.remove(&offset) && !others {
+            return;
+        }
         let ahead = stream.ahead.as_mut().map(std::mem::take).unwrap_or_default();
         for (id, ticket) in ahead {
             if self.is_queued(id, number, ticket) {
-                self.put(id, State::Ready);
+                self.give_back(id, out);
             }
         }
     }
@@ -161,10 +166,12 @@ impl Subscription {
             0 => Vec::new(),
             _ => self.slots_that(|slot| is_held(slot.state())),
         };
+        // A client that reads ahead has no way to say goodbye: it is waited for only where it has asked for time.
+        let is_kept = |lease: &Lease| stream.ahead.is_none() || lease.is_extended();
         for id in held {
             if clean {
                 self.give_back(id, out);
-            } else if self.lease(self.slots.get(id).offset).is_some() {
+            } else if self.lease(self.slots.get(id).offset).is_some_and(is_kept) {
                 self.keep_for_holder(now, id);
             } else {
                 self.consumer_gone(now, id, out);

@@ -35,7 +35,7 @@ pub struct Lease {
     pub epoch: u32,
     /// When it began.
     pub since: WallMs,
-    /// Until when it lasts if its holder comes back and says nothing; 0 for a worker, which says what it holds.
+    /// Until when it lasts if its holder comes back and says nothing; 0 before its first recorded extension.
     pub until: WallMs,
     /// The key that it counts for, which must be known before the message is read again.
     pub key: Arc<str>,
@@ -91,6 +91,13 @@ pub enum Ending {
     DeadLettered,
     /// It failed for good, and the policy dropped it.
     Dropped,
+}
+
+impl Lease {
+    /// Whether its holder has asked for more time, and so is known to be at work on it.
+    pub fn is_extended(&self) -> bool {
+        self.until.0 > 0
+    }
 }
 
 impl Saved {

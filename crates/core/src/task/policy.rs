@@ -18,7 +18,11 @@ pub const QUEUE_SETTINGS: [(&str, &str, &str); 10] = [
     ),
     ("concurrency_per_key", "no limit", "Most tasks of one key that run at a time"),
     ("rate_per_key", "no limit", "Cost units of one key that may start, such as 10/s or 500/2m"),
-    ("keep_finished", "not at all", "How long finished tasks stay, so that their trees show them"),
+    (
+        "keep_finished",
+        "1h where there are trees",
+        "How long finished tasks stay, so that their trees show them",
+    ),
     ("dedup_keep", "first", "first, latest or once_more, for messages that do not say it"),
     ("dedup_window", "10m", "How long the first submit of a job keeps out others"),
     ("overdue_per_second", "1000", "Pace of what came due while the topic was not served"),
@@ -107,6 +111,8 @@ pub struct QueuePolicy {
     /// Longest time that one delivery may be held with extensions, in milliseconds; the failure policy's
     /// `ack_timeout_ms` if that is longer.
     pub lease_total_ms_max: u64,
+    /// Whether either of the two was set.
+    pub uses_leases: bool,
 }
 
 impl Default for QueuePolicy {
@@ -121,6 +127,7 @@ impl Default for QueuePolicy {
             overdue_per_second: 1_000,
             lease_ms_max: 600_000,
             lease_total_ms_max: 43_200_000,
+            uses_leases: false,
         }
     }
 }
@@ -164,8 +171,10 @@ impl QueuePolicy {
             ("dedup_keep", _) => self.dedup_keep = Keep::parse(value)?,
             ("dedup_window", _) => self.dedup_window_ms = span(value)?,
             ("overdue_per_second", _) => self.overdue_per_second = count(value)?,
-            ("lease_max", _) => self.lease_ms_max = span(value)?,
-            ("lease_total_max", _) => self.lease_total_ms_max = span(value)?,
+            ("lease_max", _) => (self.lease_ms_max, self.uses_leases) = (span(value)?, true),
+            ("lease_total_max", _) => {
+                (self.lease_total_ms_max, self.uses_leases) = (span(value)?, true)
+            }
             _ => {
                 let known = QUEUE_SETTINGS.map(|(name, ..)| name).join(", ");
                 return Err(Fault::invalid(format!("there is no such setting; known are {known}")));

@@ -263,3 +263,58 @@ fn a_parked_task_goes_on_with_the_default_when_its_time_is_up_and_a_late_answer_
     assert_eq!(queue.next().1.number, 1);
     assert_eq!(queue.journal.tasks().saved[&offset].answer.as_deref(), Some(&b"no"[..]));
 }
+
+impl Driver {
+    fn join_officially(&mut self, consumer: u64) {
+        let consumer = ConsumerId(consumer);
+        self.tell([
+            Event::UsesLeases,
+            Event::Opened { consumer, room: 32 },
+            Event::ReadsAhead { consumer },
+        ]);
+    }
+}
+
+#[test]
+fn what_an_official_client_has_read_ahead_is_its_own_after_a_restart() {
+    let mut queue = queue("");
+    queue.join_officially(1);
+    queue.publish("k", "", 5);
+    assert_eq!(queue.delivered.drain(..).count(), 5);
+    for offset in (0..5).map(Offset) {
+        if offset.0 < 2 {
+            queue.restart(LEASE_MS);
+            queue.join_officially(2);
+            queue.join_officially(1);
+        }
+        queue.wait(LEASE_MS - 1);
+        assert_eq!(queue.tell([Event::Acked { offset, attempt: None }]), Answer::Taken);
+    }
+    assert_eq!(queue.delivered, []);
+}
+
+#[test]
+fn what_never_reached_an_official_client_comes_again_after_one_timeout() {
+    let mut queue = queue("");
+    queue.join_officially(1);
+    queue.publish("k", "", 3);
+    queue.delivered.clear();
+    queue.restart(0);
+    queue.join_officially(1);
+    queue.wait(LEASE_MS + super::RETRY_MS);
+    let again: Vec<_> = queue.delivered.iter().map(|(offset, by)| (offset.0, by.number)).collect();
+    assert_eq!(again, [(1, 1), (2, 1), (0, 2)]);
+}
+
+#[test]
+fn a_long_extension_of_a_worker_outlasts_a_restart() {
+    let mut queue = queue("");
+    queue.join(1, 1);
+    queue.publish("k", "", 1);
+    let held = queue.next();
+    queue.extend(held, 10 * LEASE_MS);
+    queue.restart(LEASE_MS);
+    queue.join(1, 1);
+    queue.wait(8 * LEASE_MS);
+    assert_eq!(queue.ack(held), Answer::Taken);
+}

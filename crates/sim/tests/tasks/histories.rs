@@ -130,8 +130,8 @@ impl History {
                     if takes_over {
                         entry.orphan(now, false);
                     }
-                    if let State::Running { is_away, .. } = &mut entry.state {
-                        *is_away = false;
+                    if let State::Running { is_away, until, promised, .. } = &mut entry.state {
+                        (*is_away, *until) = (false, *promised.max(until));
                     }
                 }
                 self.model.workers.insert(worker, concurrency as usize);
@@ -240,7 +240,9 @@ impl History {
             return is_unheard.then_some(()).ok_or("G2: a stale holder changes nothing");
         }
         match (word, &mut entry.state) {
-            (Word::Extend, State::Running { until, .. }) => *until = now + LEASE_MS,
+            (Word::Extend, State::Running { until, promised, .. }) => {
+                (*until, *promised) = (now + LEASE_MS, now + LEASE_MS)
+            }
             (Word::Ack | Word::Extend, state) => *state = State::Ended,
             (Word::Nack, _) => entry.fail(now + RETRY_MS),
             (Word::Release, _) => entry.give_back(State::Waiting { from: 0 }),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum State {
     Waiting { from: u64 },
-    Running { by: AttemptId, until: u64, is_away: bool },
+    Running { by: AttemptId, until: u64, promised: u64, is_away: bool },
     Parked { until: u64 },
     Cancelled,
     Ended,
@@ -131,7 +131,7 @@ impl Model {
         self.given.push((offset, by));
         let entry = &mut self.list[offset.0 as usize];
         (entry.attempts, entry.state) =
-            (by.number, State::Running { by, until: now + LEASE_MS, is_away: false });
+            (by.number, State::Running { by, until: now + LEASE_MS, promised: 0, is_away: false });
         Ok(())
     }
 

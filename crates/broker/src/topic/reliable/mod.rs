@@ -11,15 +11,15 @@ mod tasks;
 mod tests;
 mod watch;
 
-use super::TopicIdentity;
 use super::claim::{Claim, Settling, Waiting};
 use super::describe::SubscriptionDescription;
 use super::dispatch::{Dispatch, Range, Refusal};
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
 use super::publish::append_fault;
 use super::stream::{Ended, Signals, Wire};
-use super::tasks::{TaskCall, reorders};
+use super::tasks::TaskCall;
 use super::vitals::Sums;
+use super::{Mark, TopicIdentity};
 use crate::clock::Clock;
 use crate::metrics::TopicMetrics;
 use crate::topic::Home;
@@ -109,8 +109,8 @@ pub(super) struct ReliableTopic {
     cancelled: catalog::Tombstones,
     /// How many deliveries the latest of them took away, until somebody asks.
     interrupted: VecDeque<(Arc<str>, u32)>,
-    /// Whether the log says that it has messages with queue attributes.
-    reorders: bool,
+    /// Which marks the log was given.
+    marks: [bool; Mark::ALL.len()],
 }
 
 impl ReliableTopic {
@@ -128,7 +128,7 @@ impl ReliableTopic {
             home: Arc::clone(home),
             topic: Arc::clone(topic),
             tail: log.bounds().next,
-            reorders: reorders(&log),
+            marks: Mark::ALL.map(|mark| mark.is_in(&log)),
             cancelled: record.cancelled.clone(),
             interrupted: VecDeque::new(),
             log,
@@ -143,8 +143,8 @@ impl ReliableTopic {
             letters: Vec::new(),
         };
         let now = home.clock.now();
-        if loaded.reorders {
-            signals.set_reorders();
+        for mark in Mark::ALL.into_iter().filter(|mark| loaded.marks[*mark as usize]) {
+            signals.mark(mark);
         }
         for (name, known) in &record.subscriptions {
             loaded.insert(now, name, known);
@@ -177,7 +177,9 @@ impl ReliableTopic {
 
     fn tell_retention(&self) {
         let settings = self.topic.settings.load();
-        self.log.set_retention(settings.retention(!self.subscriptions.is_empty()));
+        let is_subscribed = !self.subscriptions.is_empty();
+        let has_trees = is_subscribed && self.signals.has(Mark::Trees);
+        self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
         self.log.set_persistence(settings.persistence.value);
     }
 
@@ -460,7 +462,7 @@ impl Dispatch for ReliableTopic {
     }
 
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
-        self.note_reordering(now);
+        self.note_marks(now);
         self.on_tail(now);
         self.on_drained(now);
         for key in self.signals.take_closed() {

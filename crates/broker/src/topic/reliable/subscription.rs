@@ -17,7 +17,7 @@ use super::watch::Watch;
 use super::{Completion, Completions};
 use crate::clock::Clock;
 use crate::metrics::SubscriptionMetrics;
-use crate::topic::Home;
+use crate::topic::{Home, Mark};
 use crate::traces::Deliveries;
 use danube_catalog::Tombstones;
 use danube_core::delivery::{
@@ -216,29 +216,31 @@ impl ReliableSubscription {
         }
         self.generation += 1;
         let key = StreamKey { subscription: self.id, consumer, generation: self.generation };
-        let queue = ConsumerQueue::new(key, Arc::clone(turn.signals), wire.drained_max());
+        let mut queue = ConsumerQueue::new(key, Arc::clone(turn.signals), wire.drained_max());
         queue.set_terms(self.terms());
         let reader = queue.reader();
-        self.streams.insert(consumer, queue);
         self.absent.remove(&consumer);
         events.push(Event::Opened { consumer, room: wire.queue_len_max() });
-        if let Wire::Native { concurrency: Some(max), .. } = wire {
-            events.push(Event::Works { consumer, concurrency: max.get() });
+        match wire {
+            Wire::Compatible(connection) => {
+                queue.connection = connection;
+                events.push(Event::ReadsAhead { consumer });
+            }
+            Wire::Native { concurrency, .. } => {
+                events.extend(
+                    concurrency.map(|max| Event::Works { consumer, concurrency: max.get() }),
+                );
+            }
         }
+        self.streams.insert(consumer, queue);
         self.step_all(turn, events);
-        match (wire, self.native_window) {
-            (Wire::Compatible, _) => {
-                self.step(turn, Event::ReadsAhead { consumer });
-            }
-            (Wire::Native { in_flight_max, .. }, Some(window_max)) => {
-                self.window_max = match in_flight_max {
-                    // Who says nothing of it leaves it so.
-                    Some(max) => *self.native_window.insert(max.get()),
-                    None => self.window_max.max(window_max),
-                };
-                self.step(turn, Event::WindowChanged(self.window_max));
-            }
-            (Wire::Native { .. }, None) => {}
+        if let (Wire::Native { in_flight_max, .. }, Some(window_max)) = (wire, self.native_window) {
+            self.window_max = match in_flight_max {
+                // Who says nothing of it leaves it so.
+                Some(max) => *self.native_window.insert(max.get()),
+                None => self.window_max.max(window_max),
+            };
+            self.step(turn, Event::WindowChanged(self.window_max));
         }
         reader
     }
@@ -271,6 +273,9 @@ impl ReliableSubscription {
 
     /// Takes in what a client says of messages that it was given.
     pub(super) fn settle(&mut self, turn: &mut Turn<'_>, claim: &Claim) -> Outcome {
+        if claim.attempt.is_none() && !self.hears(turn, claim) {
+            return Outcome { stale: vec![claim.first], held_ms: None };
+        }
         let mut outcome = Outcome::default();
         let mut offset = claim.first;
         let mut effects = std::mem::take(&mut self.effects);
@@ -342,7 +347,7 @@ impl ReliableSubscription {
         };
         // Making a key costs an allocation, so neighbours share theirs.
         let (by_key, is_fair) = (self.kind == SubscriptionType::KeyShared, self.engine.is_fair());
-        let (mut key, mut reorders) = (Arc::<str>::from(""), false);
+        let (mut key, mut reorders, mut has_trees) = (Arc::<str>::from(""), false, false);
         let mut items = Vec::with_capacity(batch.records.len());
         let mut bodies = Vec::with_capacity(batch.records.len());
         for (offset, bytes) in batch.records {
@@ -357,6 +362,7 @@ impl ReliableSubscription {
                     }
                     let task = self.task(&record);
                     reorders |= task.as_ref().is_some_and(|task| task.reorders);
+                    has_trees |= task.as_ref().is_some_and(|task| task.root.is_some());
                     items.push(Item { offset, key: Arc::clone(&key), len, task });
                     bodies.push((offset, record));
                 }
@@ -367,9 +373,12 @@ impl ReliableSubscription {
                 }
             }
         }
+        if has_trees && self.engine.config().records_endings {
+            turn.signals.mark(Mark::Trees);
+        }
         if reorders && !self.reorders {
             // It has not passed the entrance of this topic: it was replayed, or the topic is a branch.
-            turn.signals.set_reorders();
+            turn.signals.mark(Mark::Reorders);
             self.follow_queue(turn);
         }
         self.bodies.extend(bodies);

@@ -6,15 +6,16 @@
 use super::super::claim::{Claim, Verdict, Waiting};
 use super::super::dispatch::Dispatch;
 use super::super::message::Reply;
-use super::super::tasks::{REORDERS, Seen, SeenTask, TaskCall, Wanted};
+use super::super::tasks::{Seen, SeenTask, TaskCall, Wanted};
 use super::ReliableTopic;
 use super::subscription::ReliableSubscription;
 use crate::clock::Clock;
+use crate::topic::Mark;
 use danube_catalog::Tombstones;
-use danube_core::delivery::records::{Keyed, Saved, TaskStep};
-use danube_core::delivery::{Phase, ProgressRecord, Standing};
+use danube_core::delivery::records::Saved;
+use danube_core::delivery::{Phase, Standing};
 use danube_core::task::CHECKPOINT_LEN_MAX;
-use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick};
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, Tick};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -24,13 +25,14 @@ const SAVED_BYTES_MAX: usize = 16 << 20;
 const INTERRUPTED_MAX: usize = 1_024;
 
 impl ReliableTopic {
-    /// The first message with queue attributes changes how subscriptions read, also those that are made later.
-    pub(super) fn note_reordering(&mut self, now: Tick) {
-        if !self.reorders && self.signals.reorders() {
-            self.reorders = true;
-            let step = TaskStep::Keyed(REORDERS, Some(Keyed::default())).into();
-            self.progress.steps.push(ProgressRecord { subscription: SubscriptionId::TASKS, step });
-            self.with_each(now, ReliableSubscription::follow_queue);
+    /// A new mark holds for all subscriptions, also for those that are made later.
+    pub(super) fn note_marks(&mut self, now: Tick) {
+        for mark in Mark::ALL {
+            if self.signals.has(mark) && !std::mem::replace(&mut self.marks[mark as usize], true) {
+                self.progress.steps.push(mark.record());
+                self.tell_retention();
+                self.with_each(now, ReliableSubscription::follow_queue);
+            }
         }
     }
 

@@ -263,7 +263,7 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     fixture.until("all are with the client", |known| known.in_flight == 50).await;
     let claim = |first: u64, end: u64, number: u32, verdict: Verdict| {
         let attempt = Some(AttemptId { number, consumer: consumer("c"), epoch: 0 });
-        Claim { first: Offset(first), end: Offset(end), attempt, verdict }
+        Claim { first: Offset(first), end: Offset(end), attempt, connection: None, verdict }
     };
     let offsets = |range: std::ops::Range<u64>| range.map(Offset).collect::<Vec<_>>();
     let settle = async |claims| handle.settle(name(SUBSCRIPTION), claims).await.expect("journaled");
@@ -362,7 +362,7 @@ async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
         known.next_deadline()
     };
     let consumer = ConsumerId::derive(identity.id, SUBSCRIPTION, "c");
-    let opened = at(0, &mut |known, turn| drop(known.open(turn, consumer, Wire::Compatible)));
+    let opened = at(0, &mut |known, turn| drop(known.open(turn, consumer, Wire::Compatible(None))));
     assert_eq!(opened, Some(Tick(10_001)), "it looks again when an answer would be late");
     at(10_000, &mut |_, _| {});
     assert!(!fixture.context.scrape().contains(STALLED));

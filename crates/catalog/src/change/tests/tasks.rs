@@ -6,7 +6,13 @@ use crate::{Schedule, Tombstones};
 const T: &str = "/default/t";
 
 fn cancel(root: &str) -> Change {
-    CancelTree { topic: topic(T), root: root.into(), reason: "its user left".into() }.into()
+    CancelTree {
+        topic: topic(T),
+        root: root.into(),
+        reason: "its user left".into(),
+        keeps_expired: false,
+    }
+    .into()
 }
 
 pub(super) fn rows() -> Vec<Row> {
@@ -43,6 +49,15 @@ fn a_tombstone_ends_with_the_retention_of_its_topic() {
     for (change, at) in changes.into_iter().zip([0, 0, 10, 50, 150]) {
         catalog.apply(&Command::new(change, WallMs(at))).expect("taken");
     }
+    let mut backlogged = catalog.clone();
+    let late = CancelTree {
+        topic: topic(T),
+        root: "d".into(),
+        reason: String::new(),
+        keeps_expired: true,
+    };
+    backlogged.apply(&Command::new(late.into(), WallMs(1_000))).expect("taken");
+    assert!(backlogged.topic(&topic(T)).expect("made").cancelled.get("b").is_some());
     let cancelled = &catalog.topic(&topic(T)).expect("made").cancelled;
     assert_eq!(["a", "b", "c"].map(|root| cancelled.get(root).is_some()), [false, true, true]);
     let stored = serde_json::to_string(cancelled).expect("plain data");

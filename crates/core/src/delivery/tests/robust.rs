@@ -153,6 +153,7 @@ fn events() -> impl Strategy<Value = Event> {
         offsets().prop_map(|offset| Event::DeadLettered { offset }),
         offsets().prop_map(|offset| Event::DeadLetterFailed { offset, reason: "no".to_owned() }),
         Just(Event::Reorders),
+        Just(Event::UsesLeases),
         consumers().prop_map(|consumer| Event::Busy { consumer }),
         (consumers(), number.clone())
             .prop_map(|(consumer, concurrency)| Event::Works { consumer, concurrency }),

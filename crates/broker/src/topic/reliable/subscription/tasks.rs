@@ -2,7 +2,7 @@
 //! and sends along what was saved.
 
 use super::{ReliableSubscription, Turn};
-use crate::topic::TopicIdentity;
+use crate::topic::{Claim, Mark, TopicIdentity, Verdict};
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::Saved;
 use danube_core::delivery::{Effect, Event};
@@ -20,12 +20,27 @@ impl ReliableSubscription {
     /// Brings the engine up to what the topic says of its tasks.
     pub(in crate::topic::reliable) fn follow_queue(&mut self, turn: &mut Turn<'_>) {
         let policy = Arc::clone(&turn.topic.settings.load().queue);
-        let begins = !self.reorders && (policy.reorders() || turn.signals.reorders());
+        let begins = !self.reorders && (policy.reorders() || turn.signals.has(Mark::Reorders));
         self.reorders |= begins;
-        self.step_all(
-            turn,
-            [Event::QueueChanged(policy)].into_iter().chain(begins.then_some(Event::Reorders)),
-        );
+        let uses_leases = policy.uses_leases || turn.signals.has(Mark::Leases);
+        let events = [
+            Some(Event::QueueChanged(policy)),
+            begins.then_some(Event::Reorders),
+            uses_leases.then_some(Event::UsesLeases),
+        ];
+        self.step_all(turn, events.into_iter().flatten());
+    }
+
+    /// Whether a claim counts that names no delivery. The first extension has leases begin on the topic.
+    pub(super) fn hears(&mut self, turn: &mut Turn<'_>, claim: &Claim) -> bool {
+        if matches!(claim.verdict, Verdict::Report(_)) {
+            turn.signals.mark(Mark::Leases);
+            self.step(turn, Event::UsesLeases);
+        }
+        let is_own = |consumer| {
+            self.streams.get(&consumer).is_some_and(|it| it.connection == claim.connection)
+        };
+        claim.connection.is_none() || !self.engine.is_superseded(claim.first, is_own)
     }
 
     /// Applies the tombstones that are new; `tell` hears how many deliveries each takes away.
