@@ -120,8 +120,8 @@ impl Owned {
 pub(crate) async fn newest(store: &Store) -> Result<Option<u64>, Error> {
     let listed = store.list_with_delimiter(Some(&Path::from(LOGS))).await?.common_prefixes;
     let listed = listed.iter().filter_map(|path| path.filename()?.parse::<u64>().ok()).max();
-    // Lists may lag.
-    let mut next = listed.unwrap_or(0) + 1;
+    // Lists may lag; and a directory may be there without its claim, where a broker died between the two.
+    let mut next = listed.unwrap_or(0).max(1);
     while look(store, &entry(next, 0)).await.is_some() {
         next += 1;
     }

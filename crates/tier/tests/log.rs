@@ -411,3 +411,13 @@ async fn after_a_fence_the_next_log_acknowledges_what_waited_but_not_of_topics_t
     assert!(matches!(stays.await, Ok(Ok(_))));
     assert!(matches!(goes.await, Ok(Err(AppendError::Fenced { .. }))));
 }
+
+#[tokio::test]
+async fn a_broker_that_died_between_the_directory_of_a_log_and_its_claim_begins_again() {
+    let (shared, home) = (dir(), dir());
+    let (name, store) = place(shared.path());
+    for run in 1..=2 {
+        std::fs::create_dir_all(shared.path().join(format!("log/{run:010}"))).expect("made");
+        assert_eq!(begin(&store, &name, home.path(), 0).await.expect("it is its own"), run);
+    }
+}
