@@ -9,8 +9,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Encoded bytes of messages that one frame gathers; a larger batch goes alone.
-const FRAME_LEN_MAX: usize = 1024 * 1024;
+/// Encoded bytes of messages that one frame gathers; a larger batch goes alone. The broker begins with a frame only once it has all
+/// of it: where one holds all that an application has in flight, client, broker and disk work by turns instead of together.
+const FRAME_LEN_MAX: usize = 64 * 1024;
 
 /// How much more goes into a frame.
 #[derive(Debug)]
