@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::fs::{File as OsFile, TryLockError};
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 pub(crate) const FILE: &str = "raft.redb";
 const FILE_UNFINISHED: &str = "raft.redb.new";
@@ -32,6 +33,12 @@ const CACHE_BYTES_MAX: usize = 4 << 20;
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("raft_log");
 /// Everything there is one of, as JSON.
 const STATE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("raft_state");
+/// The last two snapshots: 0 or 1, and the number of a part, to the part.
+const PARTS: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("raft_snapshot_parts");
+/// Bytes of a part. The consensus, with its heartbeats, waits while one is written.
+const PART_LEN: usize = 500_000;
+/// The format level from which on brokers read parts.
+const PARTS_LEVEL: u32 = 14;
 
 const KEY_FORMAT: &str = "format";
 const KEY_NODE: &str = "node_id";
@@ -40,6 +47,7 @@ const KEY_VOTE: &str = "vote";
 const KEY_PURGED: &str = "purged";
 const KEY_SNAPSHOT_META: &str = "snapshot_meta";
 const KEY_SNAPSHOT: &str = "snapshot";
+const KEY_PARTS: &str = "snapshot_parts";
 
 /// To which cluster the node belongs; nothing for one that has always been alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +82,10 @@ impl<E: Into<redb::Error>> From<E> for FileError {
 pub(crate) struct File {
     path: PathBuf,
     database: Database,
+    /// Held by who writes next: the database itself would let one writer go on and on.
+    next_writer: Mutex<()>,
+    /// Held while a snapshot is saved.
+    saving: Mutex<()>,
     /// Ends with the process, however that ends.
     _lock: OsFile,
 }
@@ -92,7 +104,13 @@ impl File {
         match path.try_exists() {
             Ok(true) => {
                 let database = open_database(dir, &path)?;
-                let file = File { path, database, _lock: lock };
+                let file = File {
+                    path,
+                    database,
+                    next_writer: Mutex::default(),
+                    saving: Mutex::default(),
+                    _lock: lock,
+                };
                 file.check_format()?;
                 Ok(file)
             }
@@ -105,7 +123,13 @@ impl File {
                     _ => {}
                 }
                 let database = open_database(dir, &unfinished)?;
-                let file = File { path: path.clone(), database, _lock: lock };
+                let file = File {
+                    path: path.clone(),
+                    database,
+                    next_writer: Mutex::default(),
+                    saving: Mutex::default(),
+                    _lock: lock,
+                };
                 file.initialise(node).map_err(|error| file.error("write", &error))?;
                 std::fs::rename(&unfinished, &path)
                     .and_then(|()| OsFile::open(dir)?.sync_all())
@@ -225,22 +249,65 @@ impl File {
     }
 
     pub(crate) fn snapshot(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, FileError> {
-        let Some(meta) = self.get(KEY_SNAPSHOT_META)? else { return Ok(None) };
-        match self.bytes(KEY_SNAPSHOT)? {
-            Some(bytes) => Ok(Some((meta, bytes))),
-            None => Err(FileError::Record {
+        let read = self.database.begin_read()?;
+        let state = read.open_table(STATE)?;
+        let Some(meta) = get(&state, KEY_SNAPSHOT_META)? else { return Ok(None) };
+        let Some(number) = get::<u64>(&state, KEY_PARTS)? else {
+            let missing = || FileError::Record {
                 record: KEY_SNAPSHOT.to_owned(),
                 why: "it is missing".to_owned(),
-            }),
+            };
+            return Ok(Some((
+                meta,
+                state.get(KEY_SNAPSHOT)?.ok_or_else(missing)?.value().to_vec(),
+            )));
+        };
+        let mut bytes = Vec::new();
+        for part in read.open_table(PARTS)?.range((number, 0)..=(number, u64::MAX))? {
+            bytes.extend_from_slice(part?.1.value());
         }
+        Ok(Some((meta, bytes)))
     }
 
-    /// Replaces the snapshot; both halves or neither.
-    pub(crate) fn save_snapshot(&self, meta: &SnapshotMeta, bytes: &[u8]) -> Result<(), FileError> {
-        self.put(&[(KEY_SNAPSHOT_META, &encode(meta)), (KEY_SNAPSHOT, bytes)])
+    /// Replaces the snapshot by that of a catalog of `level`, unless it is a later one; all of it or nothing.
+    pub(crate) fn save_snapshot(
+        &self,
+        meta: &SnapshotMeta,
+        level: u32,
+        bytes: &[u8],
+    ) -> Result<(), FileError> {
+        let _alone = self.saving.lock();
+        // The leader's may have come while this one was made.
+        if self
+            .get::<SnapshotMeta>(KEY_SNAPSHOT_META)?
+            .is_some_and(|it| it.last_log_id > meta.last_log_id)
+        {
+            return Ok(());
+        }
+        if level < PARTS_LEVEL {
+            return self.put(&[(KEY_SNAPSHOT_META, &encode(meta)), (KEY_SNAPSHOT, bytes)]);
+        }
+        let number = self.get::<u64>(KEY_PARTS)?.map_or(0, |before| before ^ 1);
+        // It takes the place of the last but one, which may have had more parts.
+        for (at, part) in (0..).zip(bytes.chunks(PART_LEN)) {
+            let write = self.begin_write()?;
+            write.open_table(PARTS)?.insert((number, at), part)?;
+            write.commit()?;
+        }
+        let (write, end) = (self.begin_write()?, bytes.len().div_ceil(PART_LEN) as u64);
+        write.open_table(PARTS)?.retain_in((number, end)..=(number, u64::MAX), |_, _| false)?;
+        write.commit()?;
+        // An earlier version reads this much, and says which level it lacks.
+        let head = encode(&serde_json::json!({ "level": level }));
+        self.put(&[
+            (KEY_SNAPSHOT_META, &encode(meta)),
+            (KEY_SNAPSHOT, &head),
+            (KEY_PARTS, &encode(&number)),
+        ])
     }
 
     fn begin_write(&self) -> Result<redb::WriteTransaction, FileError> {
+        let _next = self.next_writer.lock();
         let mut write = self.database.begin_write()?;
         // With one phase, damage to the last commit looks like one that was cut off by a crash,
         // and the database quietly goes back to the one before: a confirmed change would be gone.
@@ -250,19 +317,7 @@ impl File {
     }
 
     fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, FileError> {
-        self.bytes(key)?
-            .map(|bytes| {
-                serde_json::from_slice(&bytes).map_err(|error| FileError::Record {
-                    record: key.to_owned(),
-                    why: error.to_string(),
-                })
-            })
-            .transpose()
-    }
-
-    fn bytes(&self, key: &str) -> Result<Option<Vec<u8>>, FileError> {
-        let read = self.database.begin_read()?;
-        Ok(read.open_table(STATE)?.get(key)?.map(|bytes| bytes.value().to_vec()))
+        get(&self.database.begin_read()?.open_table(STATE)?, key)
     }
 
     fn put(&self, records: &[(&str, &[u8])]) -> Result<(), FileError> {
@@ -275,6 +330,15 @@ impl File {
         }
         Ok(write.commit()?)
     }
+}
+
+fn get<T: DeserializeOwned>(
+    state: &redb::ReadOnlyTable<&str, &[u8]>,
+    key: &str,
+) -> Result<Option<T>, FileError> {
+    let read = state.get(key)?.map(|bytes| serde_json::from_slice(bytes.value()));
+    read.transpose()
+        .map_err(|error| FileError::Record { record: key.to_owned(), why: error.to_string() })
 }
 
 fn lock(dir: &Path) -> Result<OsFile, MetaError> {

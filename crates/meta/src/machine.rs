@@ -164,7 +164,7 @@ impl RaftStateMachine<Types> for Machine {
             self.published.stop(fault.clone());
             StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&fault))
         })?;
-        self.file.save_snapshot(meta, &bytes).map_err(|error| {
+        self.file.save_snapshot(meta, state.catalog.level(), &bytes).map_err(|error| {
             StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(&error))
         })?;
         self.state = state;
@@ -206,6 +206,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 }
 
 fn write_snapshot(file: &File, state: &State) -> Result<(SnapshotMeta, Vec<u8>), FileError> {
+    let begun = tokio::time::Instant::now();
     let bytes = state.catalog.encode();
     let snapshot_id = match state.applied {
         None => "0".to_owned(),
@@ -218,7 +219,8 @@ fn write_snapshot(file: &File, state: &State) -> Result<(SnapshotMeta, Vec<u8>),
         last_membership: state.membership.clone(),
         snapshot_id,
     };
-    file.save_snapshot(&meta, &bytes)?;
+    file.save_snapshot(&meta, state.catalog.level(), &bytes)?;
+    tracing::debug!(bytes = bytes.len(), took = ?begun.elapsed(), "the catalog has a new snapshot");
     Ok((meta, bytes))
 }
 

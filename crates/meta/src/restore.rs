@@ -21,5 +21,6 @@ pub fn restore(dir: &Path, catalog: &Catalog) -> Result<(), MetaError> {
     let file = File::open(dir, FIRST_NODE)?;
     // No entry of any log is in it, so the new one begins with its first.
     let meta = SnapshotMeta { snapshot_id: "restored".to_owned(), ..SnapshotMeta::default() };
-    file.save_snapshot(&meta, &catalog.encode()).map_err(|error| file.error("write", &error))
+    file.save_snapshot(&meta, catalog.level(), &catalog.encode())
+        .map_err(|error| file.error("write", &error))
 }

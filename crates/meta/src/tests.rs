@@ -301,3 +301,21 @@ async fn a_batch_with_an_unreadable_command_is_not_applied_in_part() {
     assert!(published.stopped().is_some());
     assert_eq!(*published.view(), Catalog::default());
 }
+
+#[test]
+fn a_snapshot_in_parts_replaces_longer_and_shorter_ones_but_no_later_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let meta = |index| {
+        let last_log_id = Some(crate::types::LogId { index, ..Default::default() });
+        crate::types::SnapshotMeta { last_log_id, ..Default::default() }
+    };
+    for (index, (level, len)) in
+        (1..).zip([(13, 9), (14, 3_000_001), (14, 7), (14, 1_000_000), (14, 2_500_000)])
+    {
+        let bytes: Vec<u8> = (0..len).map(|at| (at / 999 + index) as u8).collect();
+        let file = File::open(dir.path(), 1).expect("the file opens");
+        file.save_snapshot(&meta(index), level, &bytes).expect("saved");
+        file.save_snapshot(&meta(index - 1), level, b"late").expect("passed over");
+        assert!(file.snapshot().expect("sound") == Some((meta(index), bytes)), "{index}");
+    }
+}
