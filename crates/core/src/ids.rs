@@ -97,14 +97,16 @@ impl SubscriptionId {
     /// Not a subscription: its cursor is where a topic begins that somebody has purged.
     pub const PURGED: SubscriptionId = SubscriptionId(u32::MAX - 1);
 
-    /// Not a subscription: its keys say when each schedule fired last, and whether the topic has had a message with
-    /// queue attributes.
+    /// Not a subscription: its keys say when each schedule fired last, and which features of tasks the topic uses.
     pub const TASKS: SubscriptionId = SubscriptionId(u32::MAX - 2);
+
+    /// Not a subscription: its cursor is the log sequence number at which this log has inherited the topic's files.
+    pub const INHERITED: SubscriptionId = SubscriptionId(u32::MAX - 3);
 
     /// Whether the catalog never gives this number: progress under it belongs to the broker, stays
     /// with its topic, and keeps no message.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::TASKS
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::INHERITED
     }
 }
 

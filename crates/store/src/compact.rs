@@ -19,6 +19,7 @@ use std::time::Duration;
 pub(crate) mod base;
 pub(crate) mod checkpoint;
 mod decide;
+mod inherit;
 mod kept;
 mod pace;
 mod release;

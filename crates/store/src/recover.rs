@@ -84,7 +84,7 @@ pub(crate) fn recover(
     listing.check(dir, &copies)?;
     let (checkpoint, safe_id) = (copies.newest, copies.safe_id);
     let Listing { journal: files, others, spares } = listing;
-    let topics = restore(dir, checkpoint.as_ref(), &others);
+    let mut topics = restore(dir, checkpoint.as_ref(), &others);
     let needed = checkpoint.as_ref().map(Checkpoint::needed).unwrap_or_default();
     let mut obsolete: Vec<PathBuf> =
         others.difference(&needed).map(|number| file_path(dir, *number)).collect();
@@ -122,6 +122,10 @@ pub(crate) fn recover(
         ends: Vec::new(),
         wide: None,
         suspects: BTreeMap::new(),
+        inherited: topics
+            .extract_if(|_, it| it.inherited_at() > sealed.lsn)
+            .map(|(id, it)| ((it.inherited_at(), id), it))
+            .collect(),
         found: Recovered {
             topics,
             spares,
@@ -200,6 +204,8 @@ struct Recovery<'a> {
     wide: Option<Place>,
     /// Topics that a hole may have hit.
     suspects: BTreeMap<TopicId, Place>,
+    /// Topics of the checkpoint that were inherited later than the frame that is read, by when.
+    inherited: BTreeMap<(u64, TopicId), TopicState>,
     found: Recovered,
     seen: RecoveryProgress,
     progress: &'a mut dyn FnMut(RecoveryProgress),
@@ -227,6 +233,7 @@ impl Recovery<'_> {
         self.bounded = header.is_some();
         let start_lsn = header.map_or(0, |header| header.start_lsn);
         self.found.files.insert(*sequence, start_lsn);
+        self.inherit_until(start_lsn);
         let counts = files[at..].iter().filter_map(|file| file.header).map(|it| it.start_lsn).min();
         if let Some(before) = before {
             self.pass_over(before.header, header.map(|header| (header.incarnation, header.boot)));
@@ -273,6 +280,7 @@ impl Recovery<'_> {
     }
 
     fn finish(mut self, mut files: Vec<Found>) -> Recovered {
+        self.inherit_until(u64::MAX);
         for (topic, place) in std::mem::take(&mut self.suspects) {
             self.stop(topic, place, "frames are missing that may have been its last");
         }

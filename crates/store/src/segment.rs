@@ -13,7 +13,8 @@
 use crate::disk::{DiskFile, read_new_available};
 use crate::format::directory::{self, Directory};
 use crate::format::extent::{Part, encode_index};
-use danube_core::TopicId;
+use crate::format::header::{is_inherited, written_as};
+use danube_core::{SubscriptionId, TopicId};
 use std::io::{self, IoSlice};
 
 mod read;
@@ -168,7 +169,7 @@ pub(crate) fn read_directory(
     file: &dyn DiskFile,
     number: u64,
 ) -> io::Result<Option<(Footer, Directory)>> {
-    let Some(footer) = read_footer(file, number)? else { return Ok(None) };
+    let Some(mut footer) = read_footer(file, written_as(number))? else { return Ok(None) };
     let Footer { directory_at, directory_len, .. } = footer;
     if directory_at
         .checked_add(directory_len)
@@ -179,7 +180,15 @@ pub(crate) fn read_directory(
     let len = usize::try_from(directory_len).map_err(io::Error::other)?;
     let bytes = read_new_available(file, directory_at, len)?;
     let holds = crc32c::crc32c(&bytes) == footer.directory_crc;
-    let topics = directory::decode(&bytes, footer.topics).filter(|_| holds);
+    let mut topics = directory::decode(&bytes, footer.topics).filter(|_| holds);
+    if is_inherited(number) {
+        // What it says is older than all that this log has said, and in the numbers of another one.
+        footer.lsn = 0;
+        for point in topics.iter_mut().flat_map(|topics| topics.values_mut()) {
+            point.extents.iter_mut().for_each(|extent| extent.file = number);
+            point.progress.remove(&SubscriptionId::INHERITED);
+        }
+    }
     Ok(topics.map(|topics| (footer, topics)))
 }
 

@@ -1,7 +1,7 @@
 //! The store: a directory, its lock, its threads and its topics.
 
 use crate::compact::Compactor;
-use crate::compact::base::Bases;
+use crate::compact::base::{BaseFile, Bases};
 use crate::compact::{checkpoint, flush};
 use crate::disk::{Disk, OsDisk};
 use crate::error::{AppendError, CloseError, Damage, OpenError, TendError};
@@ -227,6 +227,22 @@ impl Store {
     /// Takes what this log has beside its journal, for another machine.
     pub fn bases(&self) -> Bases {
         Bases(Arc::clone(&self.compactor))
+    }
+
+    /// Has topics that are empty here begin with the sealed files that they have in `former`; each is given as it is there, and
+    /// here. `bring` is given the files in the same way, and puts each at its path here, durably. What follows on them is to
+    /// be [copied](TopicLog::copy).
+    ///
+    /// # Errors
+    /// [`TendError`]: a disk refused, or `bring` did. The topics are to be begun anew then.
+    pub fn inherit(
+        &self,
+        former: &Store,
+        topics: &[(TopicLog, TopicLog)],
+        bring: impl FnOnce(&[(BaseFile, BaseFile)]) -> io::Result<()>,
+    ) -> Result<(), TendError> {
+        let topics: Vec<_> = topics.iter().map(|(from, to)| (&*from.topic, &*to.topic)).collect();
+        self.compactor.lock().inherit(&former.compactor.lock(), &topics, bring)
     }
 
     /// Makes everything durable that was written so far; the log sequence number of the next frame.

@@ -127,6 +127,11 @@ impl TopicState {
         tracked.map_or(0, |tracked| tracked.progress.cursor().0)
     }
 
+    /// Frames of the topic below this log sequence number are of an earlier stay in this log.
+    pub(crate) fn inherited_at(&self) -> u64 {
+        self.progress.get(&SubscriptionId::INHERITED).map_or(0, |it| it.progress.cursor().0)
+    }
+
     /// Remembers that nothing was written from offset `first` to `end`.
     pub(crate) fn leave_gap(&mut self, first: u64, end: u64) {
         if first < end {
@@ -208,7 +213,8 @@ impl TopicState {
 
     /// What a topic that begins with this one's messages in another log has to know beside them.
     pub(crate) fn to_go_on_from(&self) -> TopicPoint {
-        let known = self.point().unwrap_or_default();
+        let mut known = self.point().unwrap_or_default();
+        known.progress.remove(&SubscriptionId::INHERITED);
         TopicPoint {
             sealed: self.committed_end,
             offset_min: self.next_free(true),
@@ -231,7 +237,9 @@ impl TopicState {
         }
         self.offset_min = self.offset_min.max(point.offset_min);
         self.time = self.time.max(point.time);
+        let inherited = self.progress.remove_entry(&SubscriptionId::INHERITED);
         (self.progress, self.sequences) = (point.progress, point.sequences);
+        self.progress.extend(inherited);
     }
 
     /// First offset that the next message may get: above everything that was promised.
@@ -271,7 +279,8 @@ impl TopicState {
     /// Raises the floor to what subscriptions have finished: a cursor must never sit ahead of
     /// messages that are still to come.
     pub(crate) fn raise_offset_min(&mut self) {
-        for tracked in self.progress.values() {
+        for (_, tracked) in self.progress.iter().filter(|(id, _)| **id != SubscriptionId::INHERITED)
+        {
             let above = tracked.progress.finished_above_cursor().map(|(_, end)| end).last();
             let reached = above.unwrap_or(tracked.progress.cursor()).0;
             self.offset_min = self.offset_min.max(reached);

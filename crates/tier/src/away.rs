@@ -1,13 +1,17 @@
 //! Files of the log that only the store has, as files of this machine's disk.
 //!
 //! A sealed file that the store has may leave the disk: a small file in its place says where it is, and whoever reads it
-//! reads from there, in windows, ahead if he goes on, and through a cache of bounded size. The log does not know. What this
+//! reads from there, in windows, ahead if he goes on, and through bounded caches in memory and on disk.
+//! The log does not know. What this
 //! leaves to others: which files may go, and when.
 //!
 //! Law: a file leaves once what stands in its place is durable. A store that does not answer is no damage.
 
+mod cache;
+
 use crate::place::Store;
 use bytes::Bytes;
+use cache::Cache;
 use danube_store::disk::{Disk, DiskFile, UncachedFile};
 use object_store::ObjectStoreExt;
 use object_store::path::Path as Name;
@@ -16,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -30,6 +34,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const EDGE: usize = 64;
 /// What the name of a file ends with that is away.
 const ENDING: &str = "away";
+
+/// An object, and the number of a window of it.
+type Key = (String, u64);
 
 /// What stands in the place of a file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -58,6 +65,8 @@ pub struct AwayDisk {
     windows: Arc<Windows>,
     /// Held while a file comes or goes, so that it is always in one of both places.
     moving: Mutex<()>,
+    /// Held by whoever makes room: two would fetch one file into the same place.
+    making_room: Mutex<()>,
 }
 
 /// Where that is.
@@ -68,8 +77,25 @@ pub(crate) fn note_path(path: &Path) -> PathBuf {
 impl AwayDisk {
     /// One over `disk`; what is read of its store is read by tasks of `runtime`.
     pub fn new(disk: Arc<dyn Disk>, runtime: Handle) -> AwayDisk {
-        let windows = Windows { runtime, store: Mutex::default(), known: Mutex::default() };
-        AwayDisk { disk, windows: Arc::new(windows), moving: Mutex::default() }
+        let windows = Windows {
+            runtime,
+            store: Mutex::default(),
+            known: Mutex::default(),
+            cache: OnceLock::new(),
+        };
+        AwayDisk {
+            disk,
+            windows: Arc::new(windows),
+            moving: Mutex::default(),
+            making_room: Mutex::default(),
+        }
+    }
+
+    /// Keeps so many bytes of what is read from the store in a file that is made at `path`.
+    pub fn cache_at(&self, path: PathBuf, bytes_max: u64) {
+        if let Some(cache) = Cache::new(Arc::clone(&self.disk), path, bytes_max) {
+            self.windows.cache.get_or_init(|| Arc::new(cache));
+        }
     }
 
     /// The store that has what is away. Until it is known, that cannot be read.
@@ -145,6 +171,7 @@ impl AwayDisk {
     /// # Errors
     /// As the disk or the store says; what was done by then is done.
     pub fn make_room(&self, files: Vec<(PathBuf, String, u64)>, bytes_max: u64) -> io::Result<()> {
+        let Some(_alone) = self.making_room.try_lock() else { return Ok(()) };
         if bytes_max == u64::MAX {
             return files.iter().try_for_each(|(path, ..)| self.come_back(path).map(drop));
         }
@@ -294,13 +321,14 @@ struct Windows {
     runtime: Handle,
     store: Mutex<Option<Store>>,
     known: Mutex<Known>,
+    cache: OnceLock<Arc<Cache>>,
 }
 
 #[derive(Default)]
 struct Known {
-    windows: HashMap<(String, u64), Arc<Window>>,
+    windows: HashMap<Key, Arc<Window>>,
     /// The one that was asked for last at the back.
-    order: VecDeque<(String, u64)>,
+    order: VecDeque<Key>,
 }
 
 /// One part, once it is there.
@@ -340,7 +368,7 @@ impl Windows {
     }
 
     /// The window, which is on its way if it was not known.
-    fn ask(&self, key: (String, u64), len: u64) -> io::Result<Arc<Window>> {
+    fn ask(&self, key: Key, len: u64) -> io::Result<Arc<Window>> {
         let store = self.store.lock().clone();
         let store = store.ok_or_else(|| {
             io::Error::other("it is in the shared store only, and that is not open")
@@ -358,13 +386,25 @@ impl Windows {
         let window = Arc::new(Window::default());
         known.windows.insert(key.clone(), Arc::clone(&window));
         drop(known);
-        let told = Arc::clone(&window);
-        self.runtime.spawn(async move {
-            let (object, number) = key;
-            let range = number * WINDOW..((number + 1) * WINDOW).min(len);
-            let read = store.get_range(&Name::from(object), range).await;
-            *told.read.lock() = Some(read.map_err(|error| error.to_string()));
+        let (told, cache) = (Arc::clone(&window), self.cache.get().cloned());
+        let tell = move |read| {
+            *told.read.lock() = Some(read);
             told.is_there.notify_all();
+        };
+        if let Some(bytes) = cache.as_ref().and_then(|cache| cache.get(&key)) {
+            tell(Ok(bytes));
+            return Ok(window);
+        }
+        self.runtime.spawn(async move {
+            let range = key.1 * WINDOW..((key.1 + 1) * WINDOW).min(len);
+            let read = store
+                .get_range(&Name::from(&*key.0), range)
+                .await
+                .map_err(|error| error.to_string());
+            tell(read.clone());
+            if let (Some(cache), Ok(bytes)) = (cache, read) {
+                tokio::task::spawn_blocking(move || cache.put(key, &bytes));
+            }
         });
         Ok(window)
     }
@@ -379,6 +419,27 @@ mod tests {
 
     fn bytes(len: usize) -> Vec<u8> {
         (0..len).map(|at| (at * 31 / 7) as u8).collect()
+    }
+
+    #[test]
+    fn what_memory_has_lost_comes_from_the_cache_on_disk() {
+        let (dir, runtime) = (
+            tempfile::tempdir().expect("a directory"),
+            tokio::runtime::Runtime::new().expect("threads"),
+        );
+        let (disk, store) =
+            (AwayDisk::new(Arc::new(OsDisk), runtime.handle().clone()), InMemory::new());
+        disk.cache_at(dir.path().join("cache"), WINDOW);
+        runtime.block_on(store.put(&Name::from("data/1"), bytes(99).into())).expect("stored");
+        disk.serve_from(Arc::new(store));
+        assert_eq!(disk.windows.get("data/1", 0, 99).expect("read"), bytes(99));
+        disk.serve_from(Arc::new(InMemory::new()));
+        // It is written beside the read.
+        let again = (0..1_000_000).find_map(|_| {
+            *disk.windows.known.lock() = Known::default();
+            disk.windows.get("data/1", 0, 99).ok()
+        });
+        assert_eq!(again.expect("read without the store"), bytes(99));
     }
 
     #[tokio::test(flavor = "multi_thread")]

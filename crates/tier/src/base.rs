@@ -47,7 +47,10 @@ pub(crate) async fn store(
     there: Option<BTreeSet<Path>>,
     mut journal_end: watch::Receiver<u64>,
 ) -> Stored {
-    let there = match there {
+    let has_inherited = |there: &BTreeSet<Path>| {
+        base.files.iter().any(|it| it.is_inherited() && !there.contains(&data(it)))
+    };
+    let there = match there.filter(|there| !has_inherited(there)) {
         Some(there) => there,
         None => whole(store, &base.files).await,
     };
@@ -75,7 +78,7 @@ pub(crate) async fn store(
     let (id, at) = (random(), self::state(run, next));
     let state = seal_up(Kind::State, id, &state.encode());
     bytes += state.len() as u64;
-    // No other has this name: it has the number of this log, and of an object that is not there yet.
+    // No other has this name: it has the number of this log, and one that is above those of its earlier states.
     put(store, &at, id, state.into()).await;
     Stored { there: named, bytes, lsn, files: here }
 }

@@ -25,6 +25,8 @@ use tokio::io::AsyncWriteExt;
 /// Files, and objects of a log, that are under way at a time.
 const FILES: usize = 4;
 const OBJECTS: usize = 8;
+/// Files at a time of which nothing is read but their ends.
+pub(crate) const NOTES: usize = 64;
 /// An owner that has written so lately may be alive.
 const ALIVE: Duration = Duration::from_mins(1);
 
@@ -140,7 +142,7 @@ pub async fn restore(
             }
         }
         Owner::Gone | Owner::Ended => {
-            let files = files.map(|(path, at)| leave(store, at, path)).buffer_unordered(OBJECTS);
+            let files = files.map(|(path, at)| leave(store, at, path)).buffer_unordered(NOTES);
             files.try_collect::<()>().await?;
         }
     }
@@ -189,7 +191,7 @@ async fn written_ago(store: &Store) -> Result<Option<u64>, Error> {
 }
 
 /// Has a file be where it is, and says so on this disk.
-async fn leave(store: &Store, at: Path, path: PathBuf) -> Result<(), RestoreError> {
+pub(crate) async fn leave(store: &Store, at: Path, path: PathBuf) -> Result<(), RestoreError> {
     let note = away::stand_in(store, &at).await?;
     let path = away::note_path(&path);
     let written = async {

@@ -10,26 +10,26 @@
 use crate::away::AwayDisk;
 use crate::base::{self, Stored};
 use crate::cost::Costs;
+use crate::inherit::States;
 use crate::objects::{Kind, PAUSE, create, entry, log, look, random, seal_up};
 use crate::place::Store;
 use danube_core::shipping::{Ask, Created, End, Object, Shipper, WriteId};
 use danube_store::{Base, Bases, Cut, Cutter, TendError};
-use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use object_store::PutPayload;
 use object_store::path::Path;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Bytes at which an object is cut though more is there.
 const OBJECT_LEN: usize = 4 << 20;
 /// How often it is looked for something new.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The same while somebody waits for it and other objects are under way.
+/// The same while somebody waits for it and other objects are under way, or while much comes.
 const HASTE: Duration = Duration::from_millis(100);
 /// Bytes after which a restore shall begin later, and the time after which it shall in any case.
 const STATE_BYTES: u64 = 256 << 20;
@@ -111,7 +111,8 @@ pub struct Shipping {
     shipper: Shipper,
     next: VecDeque<Next>,
     under_way: BTreeMap<u64, UnderWay>,
-    asked: FuturesUnordered<BoxFuture<'static, Said>>,
+    /// Tasks, so that they go on while the next object is cut.
+    asked: JoinSet<Said>,
     /// Objects that have frames, each with the first.
     begins: VecDeque<(u64, u64)>,
     /// Files that the store has, once that is known.
@@ -130,6 +131,12 @@ pub struct Shipping {
     /// Bytes since the last state, and when that was.
     since: (u64, Option<Instant>),
     states_every: u64,
+    /// The number in the name of the last state.
+    last_state: u64,
+    states: States,
+    state_wanted: mpsc::Receiver<oneshot::Sender<()>>,
+    /// Who waits for the state that is next, or under way.
+    state_awaited: Option<oneshot::Sender<()>>,
     /// The disk that files may leave, and the bytes of them that stay.
     away: Option<(Arc<AwayDisk>, u64)>,
     /// How far the objects have the journal, also while no restore could begin.
@@ -144,14 +151,19 @@ pub struct Shipping {
 impl Shipping {
     /// Ships to log `run`, which this broker has [begun](crate::begin). `told` hears how far it has come.
     pub fn new(store: Store, run: u64, beside: Beside, told: watch::Sender<Shipped>) -> Shipping {
+        let (wanted, state_wanted) = mpsc::channel(1);
         Shipping {
+            states: States { store: store.clone(), wanted, deleting: Arc::default() },
+            state_wanted,
+            state_awaited: None,
+            last_state: 0,
             store,
             run,
             beside,
             shipper: Shipper::default(),
             next: VecDeque::new(),
             under_way: BTreeMap::new(),
-            asked: FuturesUnordered::new(),
+            asked: JoinSet::new(),
             begins: VecDeque::new(),
             there: None,
             confirmed_by: None,
@@ -188,6 +200,11 @@ impl Shipping {
         Arc::clone(&self.wanted)
     }
 
+    /// For who takes over files of another log.
+    pub fn states(&self) -> States {
+        self.states.clone()
+    }
+
     /// What topics cost.
     pub fn costs(&self) -> Arc<Costs> {
         Arc::clone(&self.costs)
@@ -203,13 +220,21 @@ impl Shipping {
         let ring = Arc::clone(&wanted);
         cutter.when_wanted(move || ring.notify_one());
         let (mut is_due, mut is_wanted, mut last) = (true, false, Instant::now());
+        let mut busy_until = last;
         let mut work: Option<BoxFuture<'static, Result<Work, ShipError>>> = None;
         loop {
             // At once where nothing is under way; else what comes meanwhile goes together.
             let is_hasty = is_wanted && (self.under_way.is_empty() || last.elapsed() >= HASTE);
             if (is_due || is_hasty) && self.next.is_empty() && self.shipper.has_room() {
+                let is_soon = last.elapsed() < 2 * HASTE;
                 (is_wanted, last) = (false, Instant::now());
-                (cutter, is_due) = self.cut(cutter).await?;
+                let len;
+                (cutter, len) = self.cut(cutter).await?;
+                is_due = len >= OBJECT_LEN;
+                // A stream that is shipped once a second comes in bursts, and is behind by their length too.
+                if is_soon && len >= OBJECT_LEN / 2 {
+                    busy_until = Instant::now() + INTERVAL;
+                }
             }
             while self.shipper.has_room()
                 && let Some(next) = self.next.pop_front()
@@ -227,6 +252,8 @@ impl Shipping {
                     Ok(Work::Taken(base, beside.unwrap_or_default()))
                 }));
             }
+            let (is_idle, may_cut) =
+                (work.is_none(), self.next.is_empty() && self.shipper.has_room());
             let working = async {
                 match &mut work {
                     Some(work) => work.await,
@@ -234,7 +261,7 @@ impl Shipping {
                 }
             };
             tokio::select! {
-                Some(said) = self.asked.next() => match self.hear(said, &cutter) {
+                Some(said) = self.asked.join_next() => match self.hear(said.expect("a question to the store ends"), &cutter) {
                     Err(fenced @ ShipError::Fenced(_)) => {
                         cutter.hand_over();
                         return Err(fenced);
@@ -245,15 +272,18 @@ impl Shipping {
                     work = self.go_on(done?);
                     is_due |= self.is_confirming || work.is_some();
                 }
+                Some(asker) = self.state_wanted.recv(), if is_idle => self.state_awaited = Some(asker),
+                () = std::future::ready(()), if is_due && may_cut => {}
                 () = wanted.notified() => is_wanted = true,
                 () = tokio::time::sleep_until(last + HASTE), if is_wanted && last.elapsed() < HASTE => {}
                 _ = interval.tick() => is_due = true,
+                () = tokio::time::sleep_until(last + HASTE), if last < busy_until && !is_due => is_due = true,
             }
         }
     }
 
-    /// Prepares the next objects; whether there may be more.
-    async fn cut(&mut self, mut cutter: Cutter) -> Result<(Cutter, bool), ShipError> {
+    /// Prepares the next objects; the bytes of frames in them.
+    async fn cut(&mut self, mut cutter: Cutter) -> Result<(Cutter, usize), ShipError> {
         let (number, id, now) = (self.shipper.next(), random(), Instant::now());
         let (confirms, beside) = (self.is_confirming, Arc::clone(&self.beside));
         let cut = tokio::task::spawn_blocking(move || {
@@ -272,17 +302,17 @@ impl Shipping {
         }
         let Some(Cut { bytes, begin, end, shares }) = cut else {
             self.nothing_came(now);
-            return Ok((cutter, false));
+            return Ok((cutter, 0));
         };
         if self.cut_end.is_some_and(|end| end < begin) {
             (self.begins_again, self.confirmed_by) = (Some(begin), None);
         }
         self.cut_end = Some(end);
         self.costs.add(&shares);
-        let is_full = bytes.len() >= OBJECT_LEN;
-        let until = (!is_full).then_some(now);
+        let len = bytes.len();
+        let until = (len < OBJECT_LEN).then_some(now);
         self.next.push_back(Next { id, payload: bytes.into(), frames: Some((begin, end)), until });
-        Ok((cutter, is_full))
+        Ok((cutter, len))
     }
 
     /// Prepares an object that has no frames.
@@ -328,13 +358,16 @@ impl Shipping {
         let (Ask::Create(number) | Ask::Look(number)) = ask;
         let Some(UnderWay { payload, .. }) = self.under_way.get(&number) else { return };
         let (store, at, payload) = (self.store.clone(), entry(self.run, number), payload.clone());
-        self.asked.push(Box::pin(async move {
-            tokio::time::sleep(after).await;
+        self.asked.spawn(async move {
+            // Also a sleep of nothing lasts until the timer's next millisecond.
+            if !after.is_zero() {
+                tokio::time::sleep(after).await;
+            }
             match ask {
                 Ask::Create(_) => Said::Created(number, create(&store, &at, payload).await),
                 Ask::Look(_) => Said::Found(number, look(&store, &at).await),
             }
-        }));
+        });
     }
 
     fn hear(&mut self, said: Said, cutter: &Cutter) -> Result<(), ShipError> {
@@ -372,6 +405,7 @@ impl Shipping {
     fn is_state_due(&self) -> bool {
         let (bytes, at) = self.since;
         self.begins_again.is_some()
+            || self.state_awaited.is_some()
             || at.is_none_or(|at| {
                 bytes >= self.states_every || (bytes > 0 && at.elapsed() >= STATE_AGE)
             })
@@ -388,15 +422,17 @@ impl Shipping {
                 let from = self.begins.front().map_or(next, |(number, _)| *number);
                 self.since = (0, Some(Instant::now()));
                 let there = self.there.take();
-                let (store, run) = (self.store.clone(), self.run);
+                self.last_state = next.max(self.last_state + 1);
+                let (name, deleting) =
+                    ((self.run, self.last_state), Arc::clone(&self.states.deleting));
+                let store = self.store.clone();
                 let journal_end = self.journal_end.subscribe();
                 let cleans = self.cleaned.elapsed() >= CLEAN_PAUSE;
                 self.cleaned = if cleans { Instant::now() } else { self.cleaned };
                 Some(Box::pin(async move {
                     let stored =
-                        base::store(&store, (run, next), from, beside, base, there, journal_end)
-                            .await;
-                    if cleans {
+                        base::store(&store, name, from, beside, base, there, journal_end).await;
+                    if cleans && let Ok(_alone) = deleting.try_write() {
                         base::tidy(&store).await;
                     }
                     Ok(Work::Stored(stored))
@@ -411,6 +447,7 @@ impl Shipping {
                     }));
                 }
                 self.there = Some(there);
+                self.state_awaited.take().map(|asker| asker.send(()));
                 // What was sealed before this log began is in no object of it.
                 self.shipped.end = self.shipped.end.max(lsn);
                 self.shipped.bytes += bytes;

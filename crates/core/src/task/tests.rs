@@ -33,7 +33,7 @@ fn the_defaults_that_people_are_told_are_those_that_hold() {
     for (name, default, _) in &QUEUE_SETTINGS[5..] {
         told.set(name, default).expect(name);
     }
-    assert_eq!(told, QueuePolicy::default());
+    assert_eq!(told, QueuePolicy { uses_leases: true, ..QueuePolicy::default() });
 }
 
 #[test]

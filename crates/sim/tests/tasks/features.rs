@@ -80,12 +80,13 @@ fn what_never_reached_a_worker_goes_again_at_once_and_uncounted() {
 }
 
 #[test]
-fn a_client_that_is_no_worker_keeps_what_it_extended_by_ten_seconds_or_more() {
+fn a_client_that_is_no_worker_keeps_what_it_has_extended() {
     let mut queue = queue("");
     let open = || [Event::Opened { consumer: ConsumerId(1), room: 9 }];
     queue.tell(open());
     queue.publish("k", "", 2);
-    for (offset, by_ms) in [(0, 9_999), (1, 300_000)] {
+    queue.publish("k", "", 1);
+    for (offset, by_ms) in [(2, 5_000), (1, 300_000)] {
         let report = Box::new(Report { by_ms, ..Report::default() });
         queue.tell([Event::Reported { offset: Offset(offset), attempt: None, report }]);
     }
@@ -93,7 +94,9 @@ fn a_client_that_is_no_worker_keeps_what_it_extended_by_ten_seconds_or_more() {
     queue.restart(99_999);
     queue.tell(open());
     assert_eq!(queue.work(9), [0]);
-    queue.wait(200_999);
+    queue.wait(16_000);
+    assert_eq!(queue.work(9), [2], "its holder had 15 s to ask for more");
+    queue.wait(184_999);
     assert!(queue.work(9).is_empty());
     queue.wait(1);
     assert_eq!(queue.work(9), [1]);

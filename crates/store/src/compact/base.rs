@@ -6,6 +6,7 @@ use super::Compactor;
 use super::checkpoint::encode;
 use crate::disk::{DiskFile, read_new_available};
 use crate::error::TendError;
+use crate::format::header::is_inherited;
 use crate::shared::Shared;
 use parking_lot::Mutex;
 use std::fmt;
@@ -48,6 +49,11 @@ pub struct BaseFile {
 }
 
 impl BaseFile {
+    /// Whether another log has written it.
+    pub fn is_inherited(&self) -> bool {
+        is_inherited(self.number)
+    }
+
     /// `len` bytes from `at` on, fewer only at the end.
     ///
     /// # Errors
@@ -80,7 +86,7 @@ impl Bases {
     }
 }
 
-fn open(shared: &Shared, number: u64) -> io::Result<BaseFile> {
+pub(super) fn open(shared: &Shared, number: u64) -> io::Result<BaseFile> {
     let path = shared.path(number);
     let file = shared.disk.open(&path)?;
     let len = file.len()?;

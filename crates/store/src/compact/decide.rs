@@ -116,7 +116,7 @@ pub(super) fn decide(files: &[FileUse], rules: &Rules) -> (Vec<Group>, BTreeSet<
     let mut by_level: BTreeMap<u8, Vec<&FileUse>> = BTreeMap::new();
     for file in compacted.into_iter().filter(|file| !file.stays) {
         if file.is_thin() {
-            groups.push(file.alone(level(file)));
+            groups.push(file.alone(level(file).max(1)));
         } else if !file.has_extents_of(small) && level(file) < LEVEL_MAX {
             by_level.entry(level(file)).or_default().push(file);
         }

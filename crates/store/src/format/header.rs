@@ -2,7 +2,8 @@
 //!
 //! Journal files are numbered from 0 on. Compacted ones have the highest bit set, then how often their
 //! messages were compacted, then a count; so no file has the number of another, and the checksums of
-//! frames, which begin with it, tell them apart.
+//! frames, which begin with it, tell them apart. A file that was inherited from another log counts as compacted, and
+//! has a tag of this log beside the number that it was written under.
 //!
 //! Law: a header that this module returns is whole: its checksum held.
 
@@ -17,6 +18,9 @@ const MAGIC: &[u8; 8] = b"DANUBEJL";
 const COMPACTED: u64 = 1 << 63;
 /// Where in them it stands how often their messages were compacted.
 const LEVEL_SHIFT: u32 = 56;
+/// Where the tag of an inherited file stands, and the highest one; other files have 0.
+const TAG_SHIFT: u32 = 32;
+const TAG_MAX: u64 = (1 << (LEVEL_SHIFT - TAG_SHIFT)) - 1;
 /// Most times that are counted.
 pub(crate) const LEVEL_MAX: u8 = 0x7f;
 
@@ -84,7 +88,31 @@ impl FileHeader {
 
 /// The number of a compacted file whose messages were compacted `level` times.
 pub(crate) const fn compacted_number(level: u8, count: u64) -> u64 {
-    COMPACTED | (level as u64) << LEVEL_SHIFT | count & ((1 << LEVEL_SHIFT) - 1)
+    COMPACTED | (level as u64) << LEVEL_SHIFT | count & ((1 << TAG_SHIFT) - 1)
+}
+
+/// The number that file `number` of another log has here, where it is the `count`th beside the journal.
+pub(crate) fn inherited_number(number: u64, count: u64) -> u64 {
+    COMPACTED | written_as(number) | (count % TAG_MAX + 1) << TAG_SHIFT
+}
+
+fn tag(number: u64) -> u64 {
+    if is_journal(number) { 0 } else { number >> TAG_SHIFT & TAG_MAX }
+}
+
+/// Whether another log has written file `number`.
+pub(crate) fn is_inherited(number: u64) -> bool {
+    tag(number) > 0
+}
+
+/// The number that the checksums of file `number` begin with.
+pub(crate) fn written_as(number: u64) -> u64 {
+    let untagged = number & !(TAG_MAX << TAG_SHIFT);
+    match level_and_count(untagged) {
+        _ if !is_inherited(number) => number,
+        (0, sequence) => sequence,
+        _ => untagged,
+    }
 }
 
 /// Whether file `number` is a journal file.
@@ -95,7 +123,7 @@ pub(crate) fn is_journal(number: u64) -> bool {
 /// How often the messages of file `number` were compacted, and its count.
 pub(crate) fn level_and_count(number: u64) -> (u8, u64) {
     let level = if is_journal(number) { 0 } else { (number >> LEVEL_SHIFT) as u8 & LEVEL_MAX };
-    (level, number & ((1 << LEVEL_SHIFT) - 1))
+    (level, if is_inherited(number) { tag(number) } else { number & ((1 << LEVEL_SHIFT) - 1) })
 }
 
 /// Path of file `number`.
@@ -159,6 +187,17 @@ mod tests {
         for other in ["LOCK", "journal-1.log", "journal-0000000000000000000x.log", &beyond] {
             assert_eq!(file_number(&dir.join(other)), None, "{other}");
         }
+    }
+
+    #[test]
+    fn a_file_keeps_the_number_of_its_checksums_through_all_its_heirs() {
+        for first in [0, 7, compacted_number(3, 7)] {
+            let second = inherited_number(first, 0);
+            let third = inherited_number(second, TAG_MAX - 1);
+            assert_eq!([first, second, third].map(written_as), [first; 3]);
+            assert_eq!([first, second, third].map(is_inherited), [false, true, true]);
+        }
+        assert_eq!(inherited_number(7, 4), 0x8000_0005_0000_0007);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use danube_core::TopicId;
 impl Recovery<'_> {
     /// Checks that a frame comes right after the one before, and settles whom a hole hit.
     pub(super) fn follow(&mut self, place: Place, header: &FrameHeader) {
+        self.inherit_until(header.lsn);
         let missing = match self.expected {
             Some(expected) => header.lsn.saturating_sub(expected),
             // Nothing says how many.
@@ -27,6 +28,14 @@ impl Recovery<'_> {
         self.expected = Some(header.lsn.saturating_add(u64::from(!self.marked)));
         if !self.marked {
             (self.found.tip.topic, self.found.tip.extras) = (header.topic, header.extras);
+        }
+    }
+
+    /// What the journal has of an earlier stay of a topic, its end too, must not touch what was inherited after that.
+    pub(super) fn inherit_until(&mut self, lsn: u64) {
+        while let Some(first) = self.inherited.first_entry().filter(|first| first.key().0 <= lsn) {
+            let ((_, topic), state) = first.remove_entry();
+            self.found.topics.insert(topic, state);
         }
     }
 

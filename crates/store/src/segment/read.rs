@@ -13,6 +13,7 @@ use crate::format::batch::RecordBatch;
 use crate::format::extent::{Batch, Extent, GAP_MAX, IndexEntry, Part, decode_index};
 use crate::format::extras;
 use crate::format::frame::{FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader, FrameKind};
+use crate::format::header::written_as;
 use crate::format::lineage::Whose;
 use std::io;
 use std::ops::Range;
@@ -258,8 +259,9 @@ impl OpenExtent {
     fn header(&mut self, position: u64, at: usize) -> io::Result<Option<FrameHeader>> {
         let until = self.until(position, at);
         let bytes = self.window.get(&*self.file, position, FRAME_HEADER_LEN, until)?;
-        let header =
-            bytes.first_chunk().and_then(|bytes| FrameHeader::decode(bytes, self.extent.file));
+        let header = bytes
+            .first_chunk()
+            .and_then(|bytes| FrameHeader::decode(bytes, written_as(self.extent.file)));
         let to = self.index[at].to;
         Ok(header.filter(|header| position.saturating_add(header.frame_len()) <= to))
     }
@@ -318,7 +320,7 @@ fn read_index(file: &dyn DiskFile, extent: &Extent) -> io::Result<Option<Vec<Ind
     }
     let len = usize::try_from(len).map_err(io::Error::other)?;
     let bytes = read_new_available(file, extent.index, len)?;
-    let Some(mut index) = decode_index(extent.file, &bytes) else { return Ok(None) };
+    let Some(mut index) = decode_index(written_as(extent.file), &bytes) else { return Ok(None) };
     index.retain_mut(|entry| {
         (entry.from, entry.to) = (entry.from.max(extent.from), entry.to.min(extent.to));
         entry.from < entry.to

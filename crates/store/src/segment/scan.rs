@@ -7,7 +7,8 @@ use crate::format::frame::{FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader};
 use std::io;
 use std::sync::Arc;
 
-/// Bytes read at once.
+/// Bytes read at once: at first, which may be for one small frame, and at most.
+const WINDOW_FIRST: usize = 4 << 10;
 const WINDOW: usize = 256 << 10;
 static ZEROS: [u8; 4096] = [0; 4096];
 
@@ -57,7 +58,8 @@ impl Scan {
         let enough = held.is_some_and(|skip| skip + want <= self.window.len());
         if !enough {
             let left = usize::try_from(self.len.saturating_sub(at)).unwrap_or(usize::MAX);
-            self.window.resize(want.max(WINDOW).min(left), 0);
+            let ahead = (8 * self.window.len()).clamp(WINDOW_FIRST, WINDOW);
+            self.window.resize(want.max(ahead).min(left), 0);
             self.window.shrink_to(WINDOW.max(want));
             let filled = read_available(&*self.file, at, &mut self.window)?;
             self.window.truncate(filled);

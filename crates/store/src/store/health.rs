@@ -1,6 +1,7 @@
 //! What a store tells of its disk, and how it finds out that a failure is over.
 
 use super::Store;
+use crate::shared::Command;
 use crate::shared::health::Failing;
 use std::io::IoSlice;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,6 +14,11 @@ impl Store {
             return Some(Failing { since: self.shared.options.clock.wall(), why });
         }
         self.shared.health.failing.lock().clone()
+    }
+
+    /// Calls `done`, or drops it, once the disk has answered for everything that was written so far, well or not.
+    pub fn when_synced(&self, done: impl FnOnce() + Send + 'static) {
+        drop(self.shared.commands.push_always(Command::Sync(Box::new(|_| done()))));
     }
 
     /// Whether the disk is so full that only what is small is taken.

@@ -25,7 +25,7 @@ fn copy(log: &TopicLog, from: Offset, bytes_max: usize) -> Copied {
 
 /// Has `to` take all of `from`, some bytes at a time.
 pub(super) fn take_all(from: &TopicLog, to: &TopicLog, bytes_max: usize) {
-    let mut next = from.bounds().start;
+    let mut next = from.bounds().start.max(to.bounds().next);
     while next < from.bounds().next {
         let copied = copy(from, next, bytes_max);
         assert!(copied.next > next, "it goes on");
@@ -147,4 +147,70 @@ fn what_is_not_whole_or_of_another_topic_is_refused() {
         assert_eq!(other.take(&cut).is_err(), at > 0, "{at} bytes");
     }
     assert_eq!(texts(&other), ["a message"]);
+}
+
+/// Has `heir` go on with topic 7 of `former`, whatever it had of that before.
+fn inherit(former: &Store, heir: &Store) {
+    heir.forget_topic(TopicId(7));
+    let (from, to) = (topic(former, 7), topic(heir, 7));
+    let inherited = heir.inherit(former, &[(from.clone(), to.clone())], |files| {
+        files.iter().try_for_each(|(there, here)| std::fs::copy(&there.path, &here.path).map(drop))
+    });
+    inherited.expect("inherits");
+    assert!(to.count() > from.count() / 2, "most of it is not copied");
+    take_all(&from, &to, 5_000);
+}
+
+#[test]
+fn inherited_files_outlast_restarts_compactions_an_earlier_stay_and_further_heirs() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
+    let open = |at: usize| {
+        let options = StoreOptions { journal_files_keep: 2, ..options(dirs[at % 2].path()) };
+        Store::open(options, &mut |_| {}).expect("opens")
+    };
+    let mut former = open(0);
+    for turn in 1..=4 {
+        for number in 0..300 {
+            put(&topic(&former, 7), &format!("{turn} {number} {}", "x".repeat(900)));
+            put(&topic(&former, 8), &"y".repeat(1_500 * (turn % 2)));
+        }
+        former.tend().expect("tends");
+        let expected = texts(&topic(&former, 7));
+        assert_eq!(topic(&former, 7).bounds().next.0, 300 * turn as u64, "no offset is left out");
+        let mut heir = open(turn);
+        let others = texts(&topic(&heir, 8));
+        // The first try is called off.
+        inherit(&former, &heir);
+        inherit(&former, &heir);
+        for _ in 0..2 {
+            assert!(texts(&topic(&heir, 7)) == expected, "turn {turn}");
+            drop(heir);
+            let disk: std::sync::Arc<dyn crate::disk::Disk> =
+                std::sync::Arc::new(crate::disk::OsDisk);
+            let report = crate::doctor::examine(&disk, dirs[turn % 2].path()).expect("examines");
+            assert!(report.is_healthy(), "{report:?}");
+            heir = open(turn);
+            assert!(texts(&topic(&heir, 7)) == expected && texts(&topic(&heir, 8)) == others);
+            heir.tend().expect("tends");
+        }
+        former = heir;
+    }
+}
+
+#[test]
+fn files_that_cannot_be_brought_change_nothing() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
+    let [former, heir] = dirs.each_ref().map(|dir| open(dir.path()));
+    for _ in 0..300 {
+        put(&topic(&former, 7), &"x".repeat(900));
+    }
+    former.tend().expect("tends");
+    let mut left = None;
+    let refused = heir.inherit(&former, &[(topic(&former, 7), topic(&heir, 7))], |files| {
+        std::fs::write(left.insert(files[0].1.path.clone()), "half")?;
+        Err(std::io::Error::other("the store is away"))
+    });
+    assert!(refused.expect_err("fails").to_string().contains("the store is away"));
+    heir.tend().expect("tends");
+    assert!(!heir.has(TopicId(7)) && !left.expect("begun").exists());
 }

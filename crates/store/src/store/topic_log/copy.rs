@@ -38,6 +38,11 @@ impl TopicLog {
         self.ask(Read { topic: Arc::clone(&self.topic), wanted });
     }
 
+    /// Bytes of it that another log can [inherit](crate::Store::inherit) instead.
+    pub fn heritable_bytes(&self) -> u64 {
+        self.topic.state.lock().heritable_bytes()
+    }
+
     /// What the other log has to know beside the messages, once nobody writes any more: it comes last.
     pub fn copy_state(&self) -> Vec<u8> {
         let point = self.topic.state.lock().to_go_on_from();

@@ -1,0 +1,90 @@
+//! Topics begin with the sealed files that they have in another log, without a byte of those being read.
+//!
+//! The files get numbers of this log, and are its own from then on: what else they have goes when they are compacted. What this
+//! leaves to others: bringing them here, and copying what the other log has not sealed.
+//!
+//! Law: a topic has all its inherited files or none, and a checkpoint names them before any frame builds on them.
+
+use super::base::{BaseFile, open};
+use super::{Compactor, flush};
+use crate::error::TendError;
+use crate::format::extent::Extent;
+use crate::format::header::inherited_number;
+use crate::topic::{Topic, TopicState};
+use danube_core::delivery::{ProgressRecord, Step};
+use danube_core::{Offset, SubscriptionId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+impl Compactor {
+    /// See [`Store::inherit`](crate::Store::inherit); `topics` are each in `former`, and here.
+    pub(crate) fn inherit(
+        &mut self,
+        former: &Compactor,
+        topics: &[(&Topic, &Topic)],
+        bring: impl FnOnce(&[(BaseFile, BaseFile)]) -> io::Result<()>,
+    ) -> Result<(), TendError> {
+        let mut needed = BTreeSet::new();
+        for (from, _) in topics {
+            needed.extend(from.state.lock().extents.iter().map(|extent| extent.file));
+        }
+        let files = needed.into_iter().map(|number| {
+            let there = open(&former.shared, number)?;
+            let mut here = there.clone();
+            here.number = self.number_for(number);
+            here.path = self.shared.path(here.number);
+            Ok((there, here))
+        });
+        let files: io::Result<Vec<_>> = files.collect();
+        let dir = self.shared.options.dir.clone();
+        let failed = |error| TendError::io("take over the files of another log into", &dir, &error);
+        let files = files.map_err(failed)?;
+        // From now on the next checkpoint removes those that no topic has.
+        let written =
+            |there: &BaseFile| former.sealed.get(&there.number).copied().unwrap_or(there.len);
+        self.sealed.extend(files.iter().map(|(there, here)| (here.number, written(there))));
+        self.dirty = true;
+        bring(&files).and_then(|()| self.shared.disk.sync_dir(&dir)).map_err(failed)?;
+        let numbers = files.iter().map(|(there, here)| (there.number, here.number)).collect();
+        let lsn = flush(&self.shared)?;
+        for (from, to) in topics {
+            to.state.lock().inherit(&from.state.lock(), &numbers, lsn);
+        }
+        self.checkpoint().map(drop)
+    }
+
+    fn number_for(&mut self, former: u64) -> u64 {
+        loop {
+            self.count += 1;
+            let number = inherited_number(former, self.count);
+            if !self.sealed.contains_key(&number) {
+                return number;
+            }
+        }
+    }
+}
+
+impl TopicState {
+    /// Bytes that another log can inherit. A branch that shares frames which are not sealed has none: their copies would be its
+    /// own, where its lineage says otherwise.
+    pub(crate) fn heritable_bytes(&self) -> u64 {
+        let is_sealed = self.lineage.shares().all(|(.., end)| end <= self.sealed);
+        let extents = self.extents.iter().filter(|_| is_sealed && self.damage.is_none());
+        extents.map(|extent| extent.bytes).sum()
+    }
+
+    fn inherit(&mut self, from: &TopicState, numbers: &BTreeMap<u64, u64>, lsn: u64) {
+        if self.deleted || self.recorded || from.heritable_bytes() == 0 {
+            return;
+        }
+        self.extents =
+            from.extents.iter().map(|it| Extent { file: numbers[&it.file], ..*it }).collect();
+        self.gaps = from.gaps.iter().copied().filter(|(_, end)| *end <= from.sealed).collect();
+        self.lineage = from.lineage.clone();
+        self.time = from.extents.back().map_or(0, |last| last.last_time);
+        [self.sealed, self.committed_end, self.written_end] = [from.sealed; 3];
+        self.recorded = true;
+        let step = Step::Moved { cursor: Offset(lsn) };
+        self.apply(&ProgressRecord { subscription: SubscriptionId::INHERITED, step });
+    }
+}

@@ -1,0 +1,96 @@
+//! Windows of history on this disk, so that the second reader does not cost the store's requests and time again.
+//!
+//! One file of equal slots, filled in turn; it has no name, and goes with the process. Objects never change, so nothing is stale.
+//!
+//! Law: what comes out has its checksum. A disk that fails, or a slot that is just being replaced, is a miss.
+
+use super::{Key, WINDOW};
+use bytes::Bytes;
+use danube_store::disk::{Disk, DiskFile};
+use parking_lot::Mutex;
+use std::collections::{HashMap, VecDeque};
+use std::io::IoSlice;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+pub(super) struct Cache {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    slots_max: u64,
+    /// Made when it is first needed.
+    file: OnceLock<Option<Arc<dyn DiskFile>>>,
+    slots: Mutex<HashMap<Key, Slot>>,
+    /// The oldest in front. Held by the one who writes.
+    order: Mutex<VecDeque<(Key, u64)>>,
+}
+
+#[derive(Clone, Copy)]
+struct Slot {
+    at: u64,
+    len: usize,
+    crc: u32,
+}
+
+impl Cache {
+    /// `None` where not even one window fits.
+    pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, bytes_max: u64) -> Option<Cache> {
+        let (slots_max, (file, slots, order)) = (bytes_max / WINDOW, Default::default());
+        (slots_max > 0).then_some(Cache { disk, path, slots_max, file, slots, order })
+    }
+
+    /// Waits for the disk.
+    pub(super) fn get(&self, key: &Key) -> Option<Bytes> {
+        let Slot { at, len, crc } = *self.slots.lock().get(key)?;
+        let bytes = self.file.get()?.as_ref()?.read_new(at, len).ok()?;
+        (crc32c::crc32c(&bytes) == crc).then(|| bytes.into())
+    }
+
+    /// Keeps a window, unless the disk is busy with another: nothing queues up for one that is slower than the store.
+    pub(super) fn put(&self, key: Key, bytes: &[u8]) {
+        let Some(mut order) = self.order.try_lock() else { return };
+        let Some(file) = self.file.get_or_init(|| self.make()) else { return };
+        let len = order.len() as u64;
+        let at =
+            order.pop_front_if(|_| len == self.slots_max).map_or(len * WINDOW, |(oldest, at)| {
+                self.slots.lock().remove(&oldest);
+                at
+            });
+        order.push_back((key.clone(), at));
+        if file.write_at(at, &mut [IoSlice::new(bytes)]).is_ok() {
+            let slot = Slot { at, len: bytes.len(), crc: crc32c::crc32c(bytes) };
+            self.slots.lock().insert(key, slot);
+        }
+    }
+
+    fn make(&self) -> Option<Arc<dyn DiskFile>> {
+        // One that a crash has left.
+        let _ = self.disk.remove(&self.path);
+        let made = self
+            .disk
+            .create(&self.path)
+            .and_then(|file| self.disk.remove(&self.path).map(|()| file));
+        made.inspect_err(|error| tracing::warn!(path = %self.path.display(), %error, "history is read without a cache on disk")).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_store::disk::OsDisk;
+
+    #[test]
+    fn it_keeps_the_latest_within_its_bound_and_damage_is_a_miss() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache =
+            Cache::new(Arc::new(OsDisk), dir.path().join("cache"), 2 * WINDOW).expect("two fit");
+        let key = |number: u8| ("data/1".to_owned(), number.into());
+        let kept =
+            || (0..5).filter_map(|number| Some(cache.get(&key(number))?[9])).collect::<Vec<_>>();
+        (0..5).for_each(|number| cache.put(key(number), &vec![number; WINDOW as usize]));
+        assert_eq!(kept(), [3, 4]);
+        let file = cache.file.get().and_then(Option::as_ref).expect("made");
+        assert_eq!(file.len().expect("known"), 2 * WINDOW);
+        file.write_at(7, &mut [IoSlice::new(b"?")]).expect("written");
+        assert_eq!(kept(), [3]);
+    }
+}
