@@ -199,6 +199,13 @@ impl Broker {
             create_namespace(&meta, namespace).await?;
         }
         let disk = Arc::new(AwayDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
+        // Where all may stay, what is read is on its way back to this disk anyway.
+        if options.storage.local_bytes_max > 0 {
+            disk.cache_at(
+                options.data_dir.join("history.cache"),
+                options.storage.history_cache_bytes,
+            );
+        }
         let store = open_store(&options, &log_dir, incarnation, &disk, &mut progress)?;
         // First the log, then the catalog: a start that dies between the two is none of theirs.
         Started { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
@@ -237,7 +244,8 @@ impl Broker {
             .add_service(registry.clone());
         let clients = match &self.context.brokers {
             Some(_) => {
-                let peers = cluster::peers::serve(&self.context.topics);
+                let peers = cluster::peers::serve(&self.context.topics)
+                    .merge(cluster::tunnel::serve(&self.context));
                 Routes::from(clients.into_axum_router().merge(peers))
             }
             None => clients,

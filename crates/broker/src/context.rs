@@ -115,6 +115,10 @@ impl Context {
             shared: Arc::clone(&self.storage),
             meta: self.meta.clone(),
             dir: self.options.log_dir(),
+            states_every: self
+                .brokers
+                .as_ref()
+                .map(|_| self.options.storage.journal_file_bytes / 2),
             local_bytes_max: self.options.storage.local_bytes_max,
         };
         let shipping = tokio::spawn(shipper.run(move || {

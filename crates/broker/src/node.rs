@@ -9,11 +9,13 @@
 use crate::audit::Audit;
 use crate::clock::Clock;
 use crate::cluster::Brokers;
+use crate::cluster::drain::STALLED;
 use crate::connections::Connections;
 use crate::guard::Quotas;
 use crate::metrics::Metrics;
 use crate::options::BrokerOptions;
 use crate::storage;
+use crate::storage::CUT_OFF;
 use crate::traces::Traces;
 use danube_catalog::change::{Change, Outcome, TASKS_LEVEL};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
@@ -163,11 +165,22 @@ impl Node {
         )))
     }
 
-    /// Whether another broker may serve a topic that this one's catalog calls its own.
-    pub(crate) fn may_have_lost(&self, topic: &Topic) -> bool {
-        self.brokers.is_some()
-            && topic.persistence() != Persistence::Wal
-            && self.storage.is_cut_off()
+    /// Why another broker may serve a topic that this one's catalog calls its own, if one may.
+    pub(crate) fn may_have_lost(&self, topic: &Topic) -> Option<&'static str> {
+        self.given_up().filter(|_| topic.persistence() != Persistence::Wal)
+    }
+
+    /// Why the others go on without this broker, which its catalog may never hear of.
+    pub(crate) fn given_up(&self) -> Option<&'static str> {
+        let stalled = self.brokers.as_ref()?.is_stalled.borrow().then_some(STALLED);
+        stalled.or_else(|| self.storage.is_cut_off().then_some(CUT_OFF))
+    }
+
+    /// Resolves when the log of this broker of a cluster next begins to count as stalled.
+    pub(crate) async fn stalls(&self) {
+        let Some(brokers) = &self.brokers else { return std::future::pending().await };
+        let mut told = brokers.is_stalled.subscribe();
+        while told.changed().await.is_ok() && !*told.borrow_and_update() {}
     }
 
     /// Asks the leader before this broker says that there is no such topic: another one may have made it a moment ago. Without a

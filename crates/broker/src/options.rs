@@ -123,6 +123,8 @@ pub struct StorageOptions {
     pub journal_file_bytes: u64,
     /// Bytes of older messages that stay on this disk where a shared store has them too; 0: all.
     pub local_bytes_max: u64,
+    /// Bytes of the others that are kept on this disk once somebody has read them.
+    pub history_cache_bytes: u64,
     /// Memory for recent messages of all topics together, in bytes.
     pub cache_bytes: u64,
 }
@@ -251,6 +253,7 @@ impl Default for StorageOptions {
             sync_interval_ms: 1000,
             journal_file_bytes: 64 << 20,
             local_bytes_max: 0,
+            history_cache_bytes: 256 << 20,
             cache_bytes: 32 << 20,
         }
     }

@@ -15,7 +15,7 @@ use danube_meta::Meta;
 use danube_store::{Bases, Cutter};
 use danube_tier::{
     AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, OwnerError, Place,
-    PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, begin, watch,
+    PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, States, begin, watch,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -81,6 +81,7 @@ struct Live {
     pulse: Arc<Pulse>,
     wanted: Arc<Notify>,
     costs: Arc<Costs>,
+    states: States,
 }
 
 /// How it stands, for people.
@@ -211,6 +212,14 @@ impl Shared {
         }
     }
 
+    /// The states of the log, if it is shipped.
+    pub(crate) fn states(&self) -> Option<States> {
+        match &*self.state.lock() {
+            State::Shipping(live) => Some(live.states.clone()),
+            _ => None,
+        }
+    }
+
     pub(crate) fn has(&self, disk: Arc<AwayDisk>) {
         let first = self.disk.set(disk).is_ok();
         debug_assert!(first, "there is one disk");
@@ -289,6 +298,8 @@ pub(crate) struct Shipper {
     pub dir: PathBuf,
     /// Bytes of older messages that stay here; 0: all.
     pub local_bytes_max: u64,
+    /// In a cluster: the bytes after which a state is stored. What came since the last one is what a failover has to read.
+    pub states_every: Option<u64>,
     /// Cuts the journal for a write buffer, from a frame on.
     pub buffer_cutter: Box<dyn Fn(u64) -> Option<Cutter> + Send + Sync>,
     /// Stops the topics that have failed over, or may have.
@@ -345,7 +356,10 @@ impl Shipper {
         let run = begin(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
         self.rejoin().await;
         let (tell, told) = watched::channel(Shipped::default());
-        let shipping = Shipping::new(store, run, beside(self.meta.clone()), tell);
+        let mut shipping = Shipping::new(store, run, beside(self.meta.clone()), tell);
+        if let Some(bytes) = self.states_every {
+            shipping = shipping.with_states_every(bytes);
+        }
         let shipping = match self.shared.disk.get() {
             Some(disk) => {
                 let all = self.local_bytes_max == 0;
@@ -354,9 +368,9 @@ impl Shipper {
             }
             None => shipping,
         };
-        let (wanted, costs) = (shipping.wanted(), shipping.costs());
+        let (wanted, costs, states) = (shipping.wanted(), shipping.costs(), shipping.states());
         let buffering = self.keep_buffering(place.to_string(), run, told.clone());
-        self.shared.set(State::Shipping(Live { told, pulse, wanted, costs }));
+        self.shared.set(State::Shipping(Live { told, pulse, wanted, costs, states }));
         tracing::info!(%place, run, "the log is shipped");
         tokio::select! {
             done = shipping.run(cutter, bases) => Ok(done?),
@@ -485,12 +499,17 @@ pub(crate) fn buffer(config: &WriteBuffer) -> Buffer {
 pub(crate) fn place(storage: &Storage, node: NodeId) -> Result<Place, PlaceError> {
     let root = match node.is_alone() {
         true => storage.root.clone(),
-        false => format!("{}/broker-{node}", storage.root.trim_end_matches('/')),
+        false => format!("{}/{}", storage.root.trim_end_matches('/'), prefix(node)),
     };
     Place::new(storage.backend.parse()?, &root, storage.options.clone())
 }
 
-/// The same, with the broker's own directory where that is below a shared one.
+/// Where the log of `node` is below the root.
+pub(crate) fn prefix(node: NodeId) -> String {
+    if node.is_alone() { String::new() } else { format!("broker-{node}") }
+}
+
+/// As [`place`], with the broker's own directory where that is below a shared one.
 ///
 /// # Errors
 /// As [`place`].

@@ -20,7 +20,6 @@ use crate::cluster::transfer::Transfers;
 use crate::node::CALL_TIMEOUT;
 use crate::schedules::{self, Schedules};
 use crate::schema::Schemas;
-use crate::storage::CUT_OFF;
 use crate::topic::{Attached, Home, Route, TopicHandle, VolatileOffsets};
 use danube_catalog as catalog;
 use danube_catalog::change::CreateTopic;
@@ -164,8 +163,8 @@ impl Topics {
         if topic.owner != self.meta.node() {
             return Err(served_by(name, topic.owner));
         }
-        if self.may_have_lost(topic) {
-            return Err(Fault::retry(format!("topic `{name}`: {CUT_OFF}")));
+        if let Some(why) = self.may_have_lost(topic) {
+            return Err(Fault::retry(format!("topic `{name}`: {why}")));
         }
         if self.transfers.has_stopped(id) {
             return Err(served_by(name, topic.goes_to()));

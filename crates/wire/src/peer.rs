@@ -17,6 +17,8 @@ pub const PUBLISH: &str = "/danube.peer.v1.Peer/Publish";
 pub const LOAD: &str = "/danube.peer.v1.Peer/Load";
 /// Asks the owner of a topic what only it knows. At the port for clients.
 pub const INSPECT: &str = "/danube.peer.v1.Peer/Inspect";
+/// Hands calls of clients on, as a stream of [`Tunnelled`] each way. At the port for clients.
+pub const TUNNEL: &str = "/danube.peer.v1.Peer/Tunnel";
 /// Longest letter, in bytes: a part of a catalog, or the changes of a moment.
 pub const LETTER_LEN_MAX: usize = 64 << 20;
 
@@ -39,6 +41,26 @@ const REPLACED: &str = "x-danube-replaced";
 pub struct Letter {
     /// What it says.
     #[prost(bytes = "bytes", tag = "1")]
+    pub body: Bytes,
+}
+
+/// A call of a client, or its answer.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Tunnelled {
+    /// The same in both.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Of a call: its path. Of a refusal: its sentence.
+    #[prost(string, tag = "2")]
+    pub text: String,
+    /// Of an answer: its status code.
+    #[prost(int32, tag = "3")]
+    pub code: i32,
+    /// Names and values of its metadata, by turns.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub metadata: Vec<Bytes>,
+    /// Its message.
+    #[prost(bytes = "bytes", tag = "5")]
     pub body: Bytes,
 }
 

@@ -11,14 +11,14 @@ use crate::connect::Channel;
 use bytes::{Buf, Bytes};
 pub use prost::Message;
 use std::convert::Infallible;
-use std::future::ready;
+use std::future::{Ready, ready};
 use std::pin::Pin;
 use tonic::body::Body;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::http::{Request as HttpRequest, Response as HttpResponse};
 use tonic::codegen::tokio_stream::Stream;
-use tonic::server::UnaryService;
+use tonic::server::{StreamingService, UnaryService};
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
@@ -29,11 +29,17 @@ pub trait Outgoing: Send + Sync {
     /// # Errors
     /// When there is no room for it.
     fn write(&self, to: &mut EncodeBuf<'_>) -> Result<(), prost::EncodeError>;
+    /// The same for a message that travels inside another.
+    fn encoded(&self) -> Bytes;
 }
 
 impl<T: Message> Outgoing for T {
     fn write(&self, to: &mut EncodeBuf<'_>) -> Result<(), prost::EncodeError> {
         self.encode(to)
+    }
+
+    fn encoded(&self) -> Bytes {
+        self.encode_to_vec().into()
     }
 }
 
@@ -246,4 +252,33 @@ pub fn serve(handler: Option<Handler>, request: HttpRequest<Body>, limit: Option
         let mut grpc = grpc.apply_max_message_size_config(limit, None);
         Ok(grpc.unary(Once(Some(handler)), request).await)
     })
+}
+
+/// Answers a call with streams both ways, whose messages have `limit` bytes at most.
+pub async fn serve_duplex<R, T, S>(
+    request: HttpRequest<Body>,
+    limit: usize,
+    answer: impl FnMut(Request<Streaming<R>>) -> S + Send,
+) -> HttpResponse<Body>
+where
+    R: Message + Default + 'static,
+    T: Message + 'static,
+    S: Stream<Item = Result<T, Status>> + Send + 'static,
+{
+    let grpc = tonic::server::Grpc::new(ProstCodec::<T, R>::default());
+    grpc.max_decoding_message_size(limit).streaming(Duplex(answer), request).await
+}
+
+struct Duplex<F>(F);
+
+impl<R, T, S: Stream<Item = Result<T, Status>>, F: FnMut(Request<Streaming<R>>) -> S>
+    StreamingService<R> for Duplex<F>
+{
+    type Response = T;
+    type ResponseStream = S;
+    type Future = Ready<Result<Response<S>, Status>>;
+
+    fn call(&mut self, request: Request<Streaming<R>>) -> Self::Future {
+        ready(Ok(Response::new(self.0(request))))
+    }
 }

@@ -14,6 +14,7 @@ use danube_meta::Meta;
 use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Topics that may move at a time.
@@ -25,6 +26,8 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 const STOPPING: &str = "sigterm_drain";
 /// For how many seconds in a row the log must refuse writes before its topics go.
 const FAILING_S: u32 = 10;
+/// What clients are told once it has not answered for so long.
+pub(crate) const STALLED: &str = "the disk of this broker does not answer; connect to another one";
 
 /// Where the topics of `broker` go that are meant.
 ///
@@ -127,6 +130,31 @@ pub(super) async fn when_failing(topics: Arc<Topics>) {
             failing_s = 0;
             give_all(&topics, "its disk refuses writes").await;
         }
+    }
+}
+
+/// Has this broker count as away while its log does not answer; never ends. A move would wait for that log, a failover does not.
+pub(super) async fn when_stalled(topics: Arc<Topics>) {
+    let Some(brokers) = &topics.brokers else { return };
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        // Without it no log could go on elsewhere.
+        topics.until(|view| view.storage().is_some()).await;
+        let (tell, mut told) = oneshot::channel::<()>();
+        topics.store.when_synced(move || drop(tell));
+        // Second by second: a process that was frozen has not waited for its disk all that time.
+        let mut waited_s = 0;
+        while timeout(Duration::from_secs(1), &mut told).await.is_err() {
+            waited_s += 1;
+            if waited_s == FAILING_S {
+                tracing::error!(
+                    "the log's disk has not answered for {FAILING_S} s; others serve what they can of this broker's topics"
+                );
+                brokers.is_stalled.send_replace(true);
+                super::fence(&topics);
+            }
+        }
+        brokers.is_stalled.send_if_modified(std::mem::take);
     }
 }
 

@@ -1,7 +1,8 @@
 //! Takes over topics of a broker that is away, from what it has shipped to the shared store.
 //!
 //! The heir fences that broker's log in the store, restores it into a directory of its own, copies its topics from there as a
-//! move would, and ships the copies. Only then it asks the catalog for them. What this leaves to others: who is away
+//! move would, and ships the copies; sealed files, where they have much, it inherits without reading them.
+//! Only then it asks the catalog for them. What this leaves to others: who is away
 //! ([`watch`](super::watch)), who is the heir (the catalog), and what was never shipped ([`recover`](super::recover)).
 //!
 //! Law: the fence comes after the catalog has named this failover. An owner that begins another log in the store calls every
@@ -17,11 +18,12 @@ use danube_catalog::{Catalog, Failover, Topic};
 use danube_core::intent::Persistence;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_store::disk::OsDisk;
-use danube_store::{Copied, Store, StoreOptions};
-use danube_tier::{AwayDisk, Owner, RestoreError};
+use danube_store::{Copied, Store, StoreOptions, TopicLog};
+use danube_tier::{AwayDisk, Inheritance, Owner, Place, RestoreError};
 use futures::StreamExt;
 use futures::future::join_all;
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -31,6 +33,10 @@ const COPIES_MAX: usize = 256;
 /// Bytes that they have in memory together, and each at most.
 const COPIED_BYTES_MAX: usize = 64 << 20;
 const PART_BYTES_MAX: usize = 4 << 20;
+/// Sealed files are inherited where they have this part of a journal file for the heir; less is copied sooner.
+const INHERITED_SHARE: u64 = 8;
+/// The format level from which on every broker reads inherited files.
+const INHERITED_LEVEL: u32 = 14;
 
 /// A topic that this broker is to take over, as it was before the fence.
 #[derive(Clone)]
@@ -51,6 +57,9 @@ impl Orphan {
 
 /// Those of one broker; partitions and their dead letters go together.
 type Orphans = BTreeMap<TopicName, Vec<Orphan>>;
+
+/// Those that go together, each with its log here.
+type Begun<'a> = Result<Vec<(&'a Orphan, TopicLog)>, Fault>;
 
 /// Takes over whatever the catalog gives this broker; never ends.
 pub(super) async fn run(topics: Arc<Topics>) {
@@ -95,9 +104,9 @@ async fn take_over(topics: &Arc<Topics>, owner: NodeId, orphans: &Orphans) -> Re
     let dir = scratch(topics).join(owner.to_string());
     let all: Vec<Orphan> = orphans.values().flatten().cloned().collect();
     let (of, into) = (Arc::clone(topics), dir.clone());
-    let restored = blocking(move || Restored::open(&of, owner, &all, &into)).await?;
+    let restored = blocking(move || Restored::open(&of, owner, &all, &into).map(Arc::new)).await?;
     let outcome = match &restored {
-        Ok(restored) => restored.take_all(topics, orphans).await,
+        Ok(restored) => restored.take_all(topics, owner, orphans).await,
         Err(fault) => Err(fault.clone()),
     };
     let _ = blocking(move || {
@@ -146,9 +155,96 @@ impl Restored {
         })
     }
 
+    /// Topics without a history do not wait for those with one.
+    async fn take_all(
+        self: &Arc<Self>,
+        topics: &Arc<Topics>,
+        owner: NodeId,
+        orphans: &Orphans,
+    ) -> Result<(), Fault> {
+        let heritable = |together: &Vec<Orphan>| -> u64 {
+            together.iter().map(|it| self.of(it).heritable_bytes()).sum()
+        };
+        let least = topics.options.storage.journal_file_bytes / INHERITED_SHARE;
+        let inherits = topics.meta.view().level() >= INHERITED_LEVEL
+            && orphans.values().map(heritable).sum::<u64>() >= least;
+        let (long, short): (Vec<_>, Vec<_>) =
+            orphans.values().partition(|it| inherits && heritable(it) > 0);
+        let (short, long) =
+            tokio::join!(self.copy_all(topics, &short), self.inherit_all(topics, owner, &long));
+        short.and(long)
+    }
+
+    fn of(&self, orphan: &Orphan) -> TopicLog {
+        self.log.topic(orphan.topic.id, orphan.topic.epoch)
+    }
+
+    async fn inherit_all(
+        self: &Arc<Self>,
+        topics: &Arc<Topics>,
+        owner: NodeId,
+        orphans: &[&Vec<Orphan>],
+    ) -> Result<(), Fault> {
+        if orphans.is_empty() {
+            return Ok(());
+        }
+        let unshipped = || {
+            Fault::retry(
+                "this broker's own log is not shipped; see danube ctl cluster storage status",
+            )
+        };
+        let inheritance = topics.storage.states().ok_or_else(unshipped)?.inherit().await;
+        let begun: Vec<_> = orphans.iter().map(|it| self.begin(topics, it)).collect();
+        let logs = begun.iter().flatten().flatten().map(|(it, to)| (self.of(it), to.clone()));
+        let (logs, this, node): (Vec<_>, _, _) =
+            (logs.collect(), Arc::clone(self), Arc::clone(topics));
+        let inherit = move || this.inherit(&node, owner, &logs, &inheritance).map(|()| inheritance);
+        // The next failover begins with this broker's newest state.
+        if !blocking(inherit).await??.publish().await {
+            return Err(unshipped());
+        }
+        self.finish_all(topics, begun).await
+    }
+
+    /// Waits for the disk, and for the store.
+    fn inherit(
+        &self,
+        topics: &Topics,
+        owner: NodeId,
+        logs: &[(TopicLog, TopicLog)],
+        inheritance: &Inheritance,
+    ) -> Result<(), Fault> {
+        let view = topics.meta.view();
+        let storage =
+            view.storage().ok_or_else(|| Fault::retry("there is no shared store any more"))?;
+        let root = storage
+            .backend
+            .parse()
+            .and_then(|it| Place::new(it, &storage.root, storage.options.clone())?.open());
+        let root = root.map_err(|error| Fault::retry(error.to_string()))?;
+        let [former, own] = [owner, topics.meta.node()].map(storage::prefix);
+        let inherited = topics.store.inherit(&self.log, logs, |files| {
+            tracing::info!(broker = %owner, files = files.len(), "sealed files are inherited");
+            let brought = topics.stopping.run_until_cancelled(inheritance.bring(
+                &root,
+                [&former, &own],
+                files,
+            ));
+            Handle::current()
+                .block_on(brought)
+                .ok_or(io::ErrorKind::Interrupted)?
+                .map_err(io::Error::other)
+        });
+        inherited.map_err(|error| Fault::retry(error.to_string()))
+    }
+
+    async fn copy_all(&self, topics: &Topics, orphans: &[&Vec<Orphan>]) -> Result<(), Fault> {
+        self.finish_all(topics, orphans.iter().map(|it| self.begin(topics, it)).collect()).await
+    }
+
     /// Each topic is served as soon as it is copied, so that a long one does not hold up the others.
-    async fn take_all(&self, topics: &Topics, orphans: &Orphans) -> Result<(), Fault> {
-        let copies: Vec<_> = orphans.values().map(|it| self.copy_together(topics, it)).collect();
+    async fn finish_all(&self, topics: &Topics, begun: Vec<Begun<'_>>) -> Result<(), Fault> {
+        let copies: Vec<_> = begun.into_iter().map(|it| self.copy_together(topics, it)).collect();
         let copies = futures::stream::iter(copies).buffer_unordered(COPIES_MAX);
         let mut ready = copies.ready_chunks(COPIES_MAX);
         let mut outcome = Ok(());
@@ -164,31 +260,42 @@ impl Restored {
         outcome
     }
 
+    fn begin<'a>(&self, topics: &Topics, together: &'a [Orphan]) -> Begun<'a> {
+        let one = |orphan: &'a Orphan| {
+            if !self.was_shipped && !orphan.failover.accepts_loss {
+                return Err(Fault::precondition(
+                    "the shared store has no log of it; bring it back, or see danube ctl topics force-move",
+                ));
+            }
+            if let Some(damage) = self.of(orphan).damage() {
+                return Err(Fault::internal(damage.to_string()));
+            }
+            Ok((orphan, begin(topics, orphan.topic.id, |now| orphan.is_pending(now))?))
+        };
+        together.iter().map(one).collect()
+    }
+
     async fn copy_together(
         &self,
         topics: &Topics,
-        together: &[Orphan],
+        together: Begun<'_>,
     ) -> Result<Vec<CopiedTopic>, Fault> {
-        let mut copied = Vec::with_capacity(together.len());
-        for orphan in together {
-            copied.push(self.copy(topics, orphan).await?);
+        let mut copied = Vec::new();
+        for (orphan, to) in together? {
+            copied.push(self.copy(topics, orphan, to).await?);
         }
         Ok(copied)
     }
 
-    async fn copy(&self, topics: &Topics, orphan: &Orphan) -> Result<CopiedTopic, Fault> {
-        let Orphan { topic, failover } = orphan;
-        if !self.was_shipped && !failover.accepts_loss {
-            return Err(Fault::precondition(
-                "the shared store has no log of it; bring it back, or see danube ctl topics force-move",
-            ));
-        }
-        let from = self.log.topic(topic.id, topic.epoch);
-        if let Some(damage) = from.damage() {
-            return Err(Fault::internal(damage.to_string()));
-        }
-        let to = begin(topics, topic.id, |now| orphan.is_pending(now))?;
-        let (mut at, end) = (first_needed(topics, &from), from.bounds().next);
+    /// Copies what was not inherited.
+    async fn copy(
+        &self,
+        topics: &Topics,
+        orphan: &Orphan,
+        to: TopicLog,
+    ) -> Result<CopiedTopic, Fault> {
+        let (Orphan { topic, failover }, from) = (orphan, self.of(orphan));
+        let (mut at, end) = (first_needed(topics, &from).max(to.bounds().next), from.bounds().next);
         let mut last = Vec::new();
         while at < end {
             let Copied { frames, next } = copy(&from, at, self.part_bytes).await?;

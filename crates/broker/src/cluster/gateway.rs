@@ -11,10 +11,10 @@ use super::Links;
 use super::lease::Lease;
 use super::letters::Gate;
 use super::load::Meter;
+use super::tunnel::{self, Tunnel};
 use crate::guard::{self, Names};
 use crate::node::Node;
 use crate::peer::Peer;
-use crate::storage::CUT_OFF;
 use crate::topics::Topics;
 use bytes::Bytes;
 use danube_catalog::access::{Access, Resource};
@@ -26,11 +26,12 @@ use danube_wire::status::to_status;
 use danube_wire::unary::{Client, Message, Outgoing, decode};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::error::Error;
 use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
 use tonic::{Code, Extensions, Request, Response, Status};
@@ -39,8 +40,9 @@ use tonic::{Code, Extensions, Request, Response, Status};
 const HOLD: Duration = Duration::from_secs(15);
 /// How long another broker may take to tell of its topics.
 const GATHER: Duration = Duration::from_secs(3);
-/// Calls that may wait so at a time.
+/// Calls that may wait so at a time; one counts once more for each so many bytes.
 const HELD_MAX: usize = 4_096;
+const HELD_LEN: usize = 64 << 10;
 /// Pause before a broker is asked again that did not answer, or did not know yet that it serves the topic.
 const AGAIN: Duration = Duration::from_millis(50);
 /// Longest answer that is handed on, in bytes.
@@ -61,9 +63,13 @@ pub(crate) struct Brokers {
     /// This broker, once it has started; others call it before.
     pub(super) started: Arc<OnceLock<Weak<Topics>>>,
     held: Semaphore,
+    /// By the address of the other broker.
+    pub(super) tunnels: Mutex<HashMap<String, Arc<Tunnel>>>,
     pub(super) lease: Arc<Lease>,
     /// For what this broker reports to them.
     pub(super) meter: Meter,
+    /// Its log does not answer, so it counts as away.
+    pub(crate) is_stalled: watch::Sender<bool>,
 }
 
 /// Brokers that do not answer for their topics, so that whoever was asked does.
@@ -86,9 +92,11 @@ impl Brokers {
         Brokers {
             links: Arc::new(links),
             started: Arc::default(),
+            tunnels: Mutex::default(),
             lease: Arc::default(),
             held: Semaphore::new(HELD_MAX),
             meter: Meter::default(),
+            is_stalled: watch::Sender::new(false),
         }
     }
 
@@ -140,11 +148,7 @@ impl Place {
     fn of_topic(node: &Node, view: &Catalog, topic: &Topic, path: &str) -> Place {
         let owner = topic.owner;
         if owner == node.meta.node() {
-            return if node.may_have_lost(topic) {
-                Place::Nowhere(CUT_OFF.into())
-            } else {
-                Place::Here
-            };
+            return node.may_have_lost(topic).map_or(Place::Here, |why| Place::Nowhere(why.into()));
         }
         if let Some(why) = view.why_away(topic, crate::clock::Clock::wall()) {
             return Place::Nowhere(why);
@@ -296,7 +300,7 @@ fn route<'a>(
 ) -> BoxFuture<'a, Result<Option<Response<Bytes>>, Status>> {
     Box::pin(async move {
         let was_handed_on = was_handed_on(call.beside().0);
-        let until = Instant::now() + HOLD;
+        let (until, mut len) = (Instant::now() + HOLD, None);
         let (view, (metadata, extensions)) = (node.meta.view(), call.beside());
         if let Some(name) = call.about(&view).filter(|name| view.topic(name).is_none())
             && guard::is_known(node, metadata, extensions)
@@ -348,6 +352,12 @@ fn route<'a>(
                 }
                 (Place::There(owner, url), Some(name)) => {
                     let answer = async {
+                        if tunnel::takes(access.call, node.meta.view().level()) {
+                            return Tunnel::to(brokers, &url)
+                                .await?
+                                .forward(access.call, call.forwarded())
+                                .await;
+                        }
                         let mut client = brokers.client(&url).await?;
                         client.forward(access.call, call.forwarded()).await
                     };
@@ -363,7 +373,8 @@ fn route<'a>(
                 }
                 (Place::Nowhere(why), _) => why,
             };
-            hold(node, brokers, until, &why).await?;
+            let len = *len.get_or_insert_with(|| call.forwarded().get_ref().encoded().len());
+            hold(node, brokers, (until, len), &why).await?;
         }
     })
 }
@@ -424,19 +435,19 @@ where
     Ok(Response::from_parts(metadata, merge(&asked, answers), extensions))
 }
 
-/// Waits until something has changed, or for a moment.
+/// Has a call of `len` bytes wait until something has changed, or for a moment.
 ///
 /// # Errors
 /// `Unavailable` with `why` once the time is up, `ResourceExhausted` where too many wait.
 pub(super) async fn hold(
     node: &Node,
     brokers: &Brokers,
-    until: Instant,
+    (until, len): (Instant, usize),
     why: &str,
 ) -> Result<(), Status> {
-    let Ok(_held) = brokers.held.try_acquire() else {
+    let Ok(_held) = brokers.held.try_acquire_many(1 + (len / HELD_LEN) as u32) else {
         let fault =
-            Fault::exhausted(format!("{HELD_MAX} calls wait for brokers that are away: {why}"));
+            Fault::exhausted(format!("too many calls wait for brokers that are away: {why}"));
         return Err(to_status(&fault));
     };
     if Instant::now() >= until {

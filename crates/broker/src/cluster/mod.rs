@@ -22,6 +22,7 @@ pub(crate) mod peers;
 mod recover;
 pub(crate) mod relay;
 pub(crate) mod transfer;
+pub(crate) mod tunnel;
 mod watch;
 
 pub(crate) use gateway::Brokers;
@@ -62,6 +63,7 @@ pub(crate) fn start(topics: &Arc<Topics>) {
         recover::run(of()).boxed(),
         load::run(of()).boxed(),
         drain::when_failing(of()).boxed(),
+        drain::when_stalled(of()).boxed(),
     ] {
         tokio::spawn(topics.stopping.clone().run_until_cancelled_owned(work));
     }

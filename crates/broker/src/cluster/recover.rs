@@ -37,7 +37,7 @@ pub(crate) fn fence(topics: &Arc<Topics>) {
     for (_, topic) in tails(&view, topics.meta.node()).filter_map(|(id, _)| view.topic_by_id(id)) {
         topics.store.topic(topic.id, topic.epoch);
     }
-    let doubted = view.topics().filter(|(_, topic)| topics.may_have_lost(topic));
+    let doubted = view.topics().filter(|(_, topic)| topics.may_have_lost(topic).is_some());
     for id in doubted.map(|(_, topic)| topic.id).filter(|id| topics.if_loaded(*id).is_some()) {
         let topics = Arc::clone(topics);
         tokio::spawn(async move { topics.drain(id, Drain::Unload).await });

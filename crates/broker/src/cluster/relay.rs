@@ -151,7 +151,9 @@ impl Relay {
                 return self.end(status);
             }
             let brokers = self.context.brokers.as_ref()?;
-            if let Err(status) = hold(&self.context, brokers, self.until, status.message()).await {
+            if let Err(status) =
+                hold(&self.context, brokers, (self.until, 0), status.message()).await
+            {
                 return self.end(status);
             }
         }

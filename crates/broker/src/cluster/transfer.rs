@@ -13,7 +13,7 @@ use crate::topic::retention;
 use crate::topics::Topics;
 use bytes::Bytes;
 use danube_catalog::Topic;
-use danube_catalog::change::ReleaseTopic;
+use danube_catalog::change::{HANDOVER_LEVEL, Handover, ReleaseTopic};
 use danube_core::{Delivery, Epoch, Fault, NodeId, Offset, TopicId, TopicName};
 use danube_store::{Copied, ReadError, TopicLog};
 use danube_wire::peer::{Letter, LogPart, TAKE};
@@ -104,7 +104,7 @@ async fn keep_sending(topics: &Arc<Topics>, id: TopicId) {
                 // Somebody may call it off.
                 let until = Instant::now() + pause;
                 while let Ok(Ok(())) = timeout_at(until, revisions.changed()).await {
-                    if Going::of(topics, id).is_none_or(|now| now.to != going.to) {
+                    if !going.is_pending() {
                         break;
                     }
                 }
@@ -140,6 +140,12 @@ impl Going<'_> {
         Some(Going { topics, name: name.clone(), topic: topic.clone(), to })
     }
 
+    /// Whether the catalog still has this very move.
+    fn is_pending(&self) -> bool {
+        let which = |it: &Going<'_>| (it.topic.epoch, it.topic.assigned_at, it.to);
+        Going::of(self.topics, self.topic.id).is_some_and(|now| which(&now) == which(self))
+    }
+
     async fn send(&self) -> Result<(), Fault> {
         let Going { topics, topic, to, .. } = self;
         let keeps = topic.delivery == Delivery::Reliable;
@@ -150,8 +156,7 @@ impl Going<'_> {
             self.part(true, Vec::new()).await?;
             next = self.rest(&log, log.bounds().start, true).await?;
         }
-        let Some(Going { to: now, .. }) = Going::of(topics, topic.id) else { return Ok(()) };
-        if now != *to {
+        if !self.is_pending() {
             return Ok(());
         }
         topics.transfers.stopped.lock().insert(topic.id);
@@ -203,11 +208,13 @@ impl Going<'_> {
     async fn release(&self) {
         let Going { topics, name, topic, to } = self;
         let mut revisions = topics.meta.watch();
+        let handover = Handover { assigned_at: topic.assigned_at, incarnation: topics.incarnation };
+        let handover = (topics.meta.view().level() >= HANDOVER_LEVEL).then_some(handover);
         loop {
-            let release = ReleaseTopic { topic: topic.id, epoch: topic.epoch, to: Some(*to) };
+            let release =
+                ReleaseTopic { topic: topic.id, epoch: topic.epoch, to: Some(*to), handover };
             let Err(fault) = topics.meta.propose(release, Clock::wall()).await else { return };
-            let now = Going::of(topics, topic.id);
-            if now.is_none_or(|now| (now.topic.epoch, now.to) != (topic.epoch, *to)) {
+            if !self.is_pending() {
                 return;
             }
             tracing::warn!(topic = %name, %fault, "a topic waits until more than half of the brokers that vote are there");

@@ -29,34 +29,43 @@ pub(super) async fn run(topics: Arc<Topics>) {
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for count in (0..LOOKS_FOR_ORPHANS).cycle() {
         looks.tick().await;
-        if let Err(fault) = look(&topics.meta, count == 0).await {
+        if let Err(fault) = look(&topics, count == 0).await {
             tracing::debug!(%fault, "who is away is not known at the moment");
         }
     }
 }
 
-async fn look(meta: &Meta, for_orphans: bool) -> Result<(), Fault> {
-    let view = meta.view();
-    if view.broker(meta.node()).is_some_and(|me| me.away_since.is_some()) {
+async fn look(topics: &Topics, for_orphans: bool) -> Result<(), Fault> {
+    let (meta, view) = (&topics.meta, topics.meta.view());
+    let is_due = |broker| {
+        let is_news = view.broker(broker).is_some_and(|known| known.away_since.is_none());
+        is_news || (for_orphans && view.has_orphans(broker))
+    };
+    if topics.brokers.as_ref().is_some_and(|it| *it.is_stalled.borrow()) {
+        if is_due(meta.node()) {
+            give_up(meta, meta.node()).await?;
+        }
+    } else if view.broker(meta.node()).is_some_and(|me| me.away_since.is_some()) {
         tracing::warn!("the others had given this broker up; it is back");
         return back(meta).await;
     }
-    for broker in away(meta).await? {
-        let is_news = view.broker(broker).is_some_and(|known| known.away_since.is_none());
-        if !(is_news || (for_orphans && view.has_orphans(broker))) {
-            continue;
-        }
+    for broker in away(meta).await?.into_iter().filter(|broker| is_due(*broker)) {
         // A leader that was frozen has heard of nobody, and does not know yet that it is none any more.
         meta.catch_up().await?;
         if !away(meta).await?.contains(&broker) {
             continue;
         }
         tracing::warn!(%broker, "nothing is heard of a broker; others serve what they can of its topics");
-        while let Outcome::BrokerChanged { moved } =
-            meta.propose(LoseBroker { broker }, Clock::wall()).await?
-            && moved as usize >= LOSE_TOPICS_MAX
-        {}
+        give_up(meta, broker).await?;
     }
+    Ok(())
+}
+
+async fn give_up(meta: &Meta, broker: NodeId) -> Result<(), Fault> {
+    while let Outcome::BrokerChanged { moved } =
+        meta.propose(LoseBroker { broker }, Clock::wall()).await?
+        && moved as usize >= LOSE_TOPICS_MAX
+    {}
     Ok(())
 }
 

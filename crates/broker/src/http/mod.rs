@@ -7,7 +7,6 @@
 
 use crate::context::Context;
 use crate::guard::{Question, admit};
-use crate::storage::CUT_OFF;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
@@ -36,7 +35,7 @@ async fn ready(State(context): State<Arc<Context>>) -> impl IntoResponse {
     if context.stopping.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned());
     }
-    let cut_off = || context.storage.is_cut_off().then(|| CUT_OFF.to_owned());
+    let cut_off = || context.given_up().map(str::to_owned);
     // Alone it serves what there is; in a cluster it would send calls to owners of the past.
     let stale =
         || context.brokers.as_ref().and(context.meta.failure()).map(|it| it.message.clone());

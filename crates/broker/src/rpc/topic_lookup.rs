@@ -52,6 +52,8 @@ pub(super) async fn call(
     match Place::of(context, &view, &topic, PATH) {
         Place::Here => Ok(here()),
         Place::There(owner, url) => {
+            // Its catalog may be old; the client asks another broker.
+            context.given_up().map_or(Ok(()), |why| Err(Fault::retry(why)))?;
             let proxy = view.broker(owner).and_then(|owner| owner.at.proxy.clone());
             Ok(answer(LookupType::Redirect, url, proxy))
         }

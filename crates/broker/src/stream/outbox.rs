@@ -64,6 +64,8 @@ struct State {
     waker: Option<Waker>,
     end: Option<Result<(), Status>>,
     is_told: bool,
+    /// Its end does not wait for what is under way.
+    is_abandoned: bool,
 }
 
 #[derive(Default)]
@@ -147,6 +149,11 @@ impl Outbox {
             mem::take(&mut state.queues)
         });
         drop(queues);
+    }
+
+    /// What is under way may never be answered, so that the end is told without it.
+    pub(super) fn abandon(&self) {
+        self.tell(|state| state.is_abandoned = true);
     }
 
     /// Tells of a producer that is attached.
@@ -538,7 +545,7 @@ impl futures::Stream for Frames {
             this.outbox.taken.notify_one();
             return Poll::Ready(Some(Ok(BrokerFrame { deliveries, rest })));
         }
-        if state.under_way == 0 && state.end.is_some() {
+        if (state.under_way == 0 || state.is_abandoned) && state.end.is_some() {
             let end = state.end.clone().filter(|_| !mem::replace(&mut state.is_told, true));
             return Poll::Ready(end.and_then(Result::err).map(Err));
         }

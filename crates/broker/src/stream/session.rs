@@ -11,6 +11,7 @@ use super::outbox::{Frames, Outbox, Return};
 use super::patterns::{Found, Patterns};
 use super::producers::{self, Producer, Producers};
 use super::refusal::Refused;
+use crate::cluster::drain::STALLED;
 use crate::context::Context;
 use crate::guard::Pass;
 use crate::peer::Peer;
@@ -59,12 +60,17 @@ pub(super) fn serve(
     let reading = tokio::spawn(async move {
         let outbox = Arc::clone(&reader.outbox);
         let end = tokio::select! {
-            end = reader.run(incoming) => end.err(),
-            () = stopping.cancelled() => {
-                Some(Status::unavailable("the broker is stopping; connect again"))
-            }
-            why = pass.ended(&node) => Some(to_status(&why)),
-        };
+                            end = reader.run(incoming) => end.err(),
+                            () = stopping.cancelled() => {
+                                Some(Status::unavailable("the broker is stopping; connect again"))
+                            }
+                            // What it has sent is never answered, so it would not look for its topics elsewhere.
+                () = node.stalls() => {
+        outbox.abandon();
+        Some(Status::unavailable(STALLED))
+        }
+                            why = pass.ended(&node) => Some(to_status(&why)),
+                        };
         outbox.end(end);
     });
     Frames::new(outbox, reading.abort_handle())

@@ -3,7 +3,7 @@
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, Topic};
 use danube_core::fault::Fault;
-use danube_core::ids::{Epoch, NodeId, TopicId};
+use danube_core::ids::{Epoch, NodeId, TopicId, WallMs};
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +44,7 @@ pub struct AssignTopic {
 impl AssignTopic {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let assigned_at = (catalog.level() >= super::TASKS_LEVEL).then_some(stamp.at);
+        let names_move = catalog.level() >= super::HANDOVER_LEVEL;
         let (name, topic) = at_epoch(catalog, self.topic, self.epoch)?;
         if let Some(failover) = topic.failover {
             return Err(Fault::retry(format!(
@@ -53,9 +54,12 @@ impl AssignTopic {
         }
         if self.is_free {
             catalog.give(&name, self.to);
-        } else {
+        } else if !(names_move && topic.moving_to == Some(self.to)) {
+            // No two moves have the same, whatever the clocks of their proposers say.
+            let later =
+                topic.assigned_at.filter(|_| names_move).map(|at| WallMs(at.0.saturating_add(1)));
             topic.moving_to = Some(self.to).filter(|to| *to != topic.owner);
-            topic.assigned_at = assigned_at;
+            topic.assigned_at = assigned_at.max(later);
         }
         Ok(assigned(catalog, name))
     }

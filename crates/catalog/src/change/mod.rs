@@ -93,7 +93,7 @@ pub use lose_broker::{LOSE_TOPICS_MAX, LoseBroker};
 pub use open_log::OpenLog;
 pub use register_broker::RegisterBroker;
 pub use register_schema::{DESCRIPTION_LEN_MAX, LABEL_LEN_MAX, RegisterSchema, TAGS_MAX};
-pub use release_topic::ReleaseTopic;
+pub use release_topic::{HANDOVER_LEVEL, Handover, ReleaseTopic};
 pub use remove_broker::RemoveBroker;
 pub use revoke_subject::RevokeSubject;
 pub use set_broker_busy::SetBrokerBusy;
@@ -361,6 +361,7 @@ impl Change {
             | Change::CreateSubscription(_) => 4,
             Change::ApplySteps(change) => change.level(),
             Change::OpenLog(_) | Change::AcceptLog(_) => 5,
+            Change::ReleaseTopic(ReleaseTopic { handover: Some(_), .. }) => HANDOVER_LEVEL,
             Change::AssignTopic(_) | Change::ReleaseTopic(ReleaseTopic { to: None, .. }) => 5,
             Change::SetTemplate(change) if change.template.overrides.persistence.is_some() => {
                 level_of(change.template.overrides.persistence)

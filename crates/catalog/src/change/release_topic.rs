@@ -4,7 +4,7 @@ use super::assign_topic::{assigned, at_epoch};
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use danube_core::fault::Fault;
-use danube_core::ids::{Epoch, NodeId, TopicId};
+use danube_core::ids::{Epoch, Incarnation, NodeId, TopicId, WallMs};
 use serde::{Deserialize, Serialize};
 
 /// Every way this change can end.
@@ -22,7 +22,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
 /// # use danube_core::{Epoch, FaultKind, NodeId, TopicId, WallMs};
-/// let release = ReleaseTopic { topic: TopicId(1), epoch: Epoch(1), to: Some(NodeId(2)) };
+/// let release = ReleaseTopic { topic: TopicId(1), epoch: Epoch(1), to: Some(NodeId(2)), handover: None };
 /// let command = Command::new(release.into(), WallMs(5));
 /// let fault = Catalog::default().apply(&command).expect_err("no such topic");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
@@ -37,17 +37,37 @@ pub struct ReleaseTopic {
     /// The broker that has its log by now. The topic goes to no other one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeId>,
+    /// Which move that log was sent for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
+}
+
+/// The format level from which on a release names its move.
+pub const HANDOVER_LEVEL: u32 = 14;
+
+/// Tells a move from a later one to the same broker. In between, that broker may have dropped its copy, and the owner may have
+/// acknowledged more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Handover {
+    /// As the topic had it when its log was sent.
+    pub assigned_at: Option<WallMs>,
+    /// The owner's process start.
+    pub incarnation: Incarnation,
 }
 
 impl ReleaseTopic {
-    pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
+    pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
+        let incarnation = catalog.log_opened_by(stamp.node);
         let (name, topic) = at_epoch(catalog, self.topic, self.epoch)?;
         let Some(to) = topic.moving_to else {
             return Err(Fault::precondition(format!(
                 "topic `{name}` cannot be released: no other broker is to serve it; assign it first"
             )));
         };
-        if self.to.is_some_and(|ready| ready != to) {
+        let pending = Handover { assigned_at: topic.assigned_at, incarnation };
+        if self.to.is_some_and(|ready| ready != to) || self.handover.is_some_and(|it| it != pending)
+        {
             return Err(Fault::retry(format!(
                 "topic `{name}` cannot be released: it is to go to broker {to} by now, which does not have its log"
             )));

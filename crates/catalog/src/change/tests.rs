@@ -4,6 +4,7 @@ mod brokers;
 mod failover;
 mod failover_model;
 mod histories;
+mod move_model;
 mod operations;
 mod securing;
 mod storing;
@@ -508,7 +509,7 @@ fn assign(to: u64) -> AssignTopic {
 }
 
 fn release(epoch: u32) -> ReleaseTopic {
-    ReleaseTopic { topic: TopicId(1), epoch: Epoch(epoch), to: Some(NodeId(2)) }
+    ReleaseTopic { topic: TopicId(1), epoch: Epoch(epoch), to: Some(NodeId(2)), handover: None }
 }
 
 fn owner_rows() -> Vec<Row> {
@@ -853,9 +854,9 @@ fn a_name_that_older_versions_cannot_read_needs_level_6() {
 #[test]
 fn a_command_that_cannot_be_read_says_what_is_needed() {
     let refusal = |stored: Value| Command::decode(&stored).expect_err("unreadable").message;
-    expect!["catalog command of level 4 cannot be read by this version of danube, which knows level 13: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`; it is damaged or a version of the same level differs"]
+    expect!["catalog command of level 4 cannot be read by this version of danube, which knows level 14: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`; it is damaged or a version of the same level differs"]
         .assert_eq(&refusal(serde_json::json!({"level": 4, "change": {"fly": {}}})));
-    expect!["catalog command of level 1 cannot be read by this version of danube, which knows level 13: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`; it is damaged or a version of the same level differs"]
+    expect!["catalog command of level 1 cannot be read by this version of danube, which knows level 14: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`; it is damaged or a version of the same level differs"]
         .assert_eq(&refusal(
             serde_json::json!({"level": 1, "stamp": {"at": 1}, "change": {"fly": {}}}),
         ));

@@ -205,6 +205,11 @@ pub const KEYS: &[Key] = &[
         "Bytes of older messages that stay on this disk where shared storage has them too; the others are read from there. 0: all stay.",
     ),
     key(
+        "storage.history_cache_bytes",
+        Kind::Number,
+        "Bytes of those others that are kept on this disk once somebody has read them. 0: none.",
+    ),
+    key(
         "storage.cache_bytes",
         Kind::Number,
         "Memory for recent messages of all topics together, in bytes.",

@@ -168,6 +168,8 @@ section! {
         journal_file_bytes: u64,
         /// Bytes of older messages that stay here where shared storage has them; 0 is all.
         local_bytes_max: u64,
+        /// Bytes of the others that are kept here once they were read.
+        history_cache_bytes: u64,
         /// Memory for recent messages of all topics, in bytes.
         cache_bytes: u64,
     }
@@ -256,6 +258,7 @@ impl Source {
                 sync_interval_ms: Some(storage.sync_interval_ms),
                 journal_file_bytes: Some(storage.journal_file_bytes),
                 local_bytes_max: Some(storage.local_bytes_max),
+                history_cache_bytes: Some(storage.history_cache_bytes),
                 cache_bytes: Some(storage.cache_bytes),
             },
             policies: PoliciesLayer {

@@ -80,6 +80,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
             given(layer.storage.flush_max_batch_bytes),
         )?,
         local_bytes_max: given(layer.storage.local_bytes_max),
+        history_cache_bytes: given(layer.storage.history_cache_bytes),
         journal_file_bytes: check
             .positive("storage.journal_file_bytes", given(layer.storage.journal_file_bytes))?,
         cache_bytes: given(layer.storage.cache_bytes),

@@ -172,7 +172,7 @@ fn balance(catalog: &mut Catalog, moves_max: usize) -> usize {
     for assign @ AssignTopic { topic, epoch, to, .. } in planned.clone() {
         take(catalog, 7, assign);
         assert!(!plan(catalog, 99).iter().any(|next| next.topic == topic), "it moves");
-        take(catalog, 7, ReleaseTopic { topic, epoch, to: Some(to) });
+        take(catalog, 7, ReleaseTopic { topic, epoch, to: Some(to), handover: None });
     }
     planned.len()
 }
