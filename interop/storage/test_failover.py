@@ -19,7 +19,9 @@ class TopicsFailOver(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.home = pathlib.Path(folder.name)
         hosts = [f"127.254.{os.getpid() % 250}.{at}" for at in (1, 2, 3)]
-        self.flags = ("--seed-nodes", ",".join(f"{host}:7650" for host in hosts))
+        # Small files, so that there are sealed ones for the server to copy.
+        (self.home / "danube.yml").write_text("storage: {journal_file_bytes: 262144}")
+        self.flags = ("--config-file", self.home / "danube.yml", "--seed-nodes", ",".join(f"{host}:7650" for host in hosts))
         with concurrent.futures.ThreadPoolExecutor(3) as threads:
             self.brokers = dict(threads.map(self.broker, hosts))
 
@@ -46,11 +48,13 @@ class TopicsFailOver(unittest.TestCase):
             asked.ctl("topics", "configure", TOPIC, "--persistence", level)
             owner = self.brokers[int(json.loads(asked.ctl("topics", "list", "-o", "json"))[0]["broker_id"])]
             asked = next(broker for broker in self.brokers.values() if broker is not owner)
-            wanted += [f"{life}/{number}" for number in range(200)]
-            asked.publish(wanted[-200:])
+            for part in range(10):
+                wanted += [f"{life}/{part}/{number}".ljust(8_000, ".") for number in range(20)]
+                asked.publish(wanted[-20:])
             owner.kill()
-            self.assertEqual(asked.messages(), wanted, level)
+            self.assertTrue(asked.messages() == wanted, level)
             owner.start(*self.flags)
+        self.assertIn("sealed files are inherited", "".join(log.read_text() for log in self.home.glob("*/broker.log")))
 
 
 if __name__ == "__main__":

@@ -84,7 +84,9 @@ async fn of_tier_nothing_acknowledged_goes_with_any_machine() {
         }
         wait_until_shipped(&node);
     });
-    for round in 1..=ROUNDS {
+    let rounds =
+        std::env::var("DANUBE_TEST_ROUNDS").map_or(ROUNDS, |it| it.parse().expect("a number"));
+    for round in 1..=rounds {
         let life = if round % 4 == 0 { LIFE_MAX_US } else { random.below(LIFE_MAX_US) };
         let losing = async {
             tokio::time::sleep(Duration::from_micros(life)).await;

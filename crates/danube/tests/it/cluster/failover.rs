@@ -7,6 +7,7 @@ use crate::wire::within;
 use danube_sdk::{NewMessage, Outcome};
 use futures::FutureExt;
 use rustix::process::Signal;
+use std::os::unix::fs::DirEntryExt;
 use std::time::Duration;
 
 const JOBS: &str = "/default/jobs";
@@ -170,4 +171,45 @@ async fn without_its_lease_a_broker_delivers_only_what_two_may() {
     assert_eq!(within("what waited", exclusive.next()).await.expect("comes").payload(), "first");
     assert_eq!(within("what waited", shared.next()).await.expect("comes").payload(), "of a tree");
     assert_eq!(worker.end(Outcome::Done).await.payload(), "first");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_history_is_inherited_and_outlives_its_first_broker_and_its_first_heir() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
+    let client = cluster.client(0);
+    let producer = client.producer(JOBS).open().await.expect("opens");
+    let payload = |number: usize| format!("{number:05}").repeat(20_000);
+    let shared = |cluster: &Cluster, at: usize| {
+        cluster.home.path().join(format!("shared/broker-{}/data", cluster.ids[at]))
+    };
+    let files = |dir| std::fs::read_dir(dir).into_iter().flatten().map(|it| it.expect("listed"));
+    let mut count = 0;
+    for turn in 1..=3 {
+        let owner = cluster.owner(JOBS);
+        while count < 60 * turn || files(shared(&cluster, owner)).count() < 4 {
+            producer.send(payload(count), None).await.expect("published");
+            count += 1;
+        }
+        cluster.nodes[owner].kill();
+        cluster.avoid(owner);
+        cluster.until("it has an heir", |it| it.owner(JOBS) != owner);
+        let own: Vec<_> = files(shared(&cluster, owner)).map(|it| it.ino()).collect();
+        let is_linked =
+            files(shared(&cluster, cluster.owner(JOBS))).any(|it| own.contains(&it.ino()));
+        assert!(is_linked, "turn {turn}: nothing was inherited");
+        if turn < 3 {
+            cluster.nodes[owner].restart();
+            cluster.until_healthy();
+        } else {
+            std::fs::remove_dir_all(shared(&cluster, owner)).expect("nobody names them");
+        }
+    }
+    let consumer = client.consumer(JOBS, "audit").subscribe().await.expect("subscribes");
+    for number in 0..count {
+        let message = within("a message", consumer.next()).await.expect("it comes");
+        assert!(message.payload() == payload(number), "message {number}");
+        drop(consumer.ack(&message));
+    }
 }

@@ -1,9 +1,11 @@
-//! Brokers are killed, frozen, stopped and drained at random while clients that know one address go on.
+//! Brokers are killed, frozen, stopped, drained and cut off at random, their disks stall and their clocks jump, while clients
+//! that know one address go on.
 //!
 //! `DANUBE_TEST_ROUNDS` says how many rounds each of both tests has, `DANUBE_TEST_SEED` repeats their faults.
 //!
 //! Law: each round ends with a healthy cluster in which every topic is served, and the [history](super::history) is the judge.
 
+use super::faults::{Fault, Faults};
 use super::history::{Delivered, History};
 use super::{Cluster, PATIENCE};
 use crate::crash::Random;
@@ -14,10 +16,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::{MissedTickBehavior, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 const ROUNDS: u64 = 20;
+/// Kinds of rounds; each run of so many has them all.
+const FAULTS: u64 = 18;
 /// Name, intent and persistence.
 const TOPICS: [(&str, &str, &str); 5] = [
     ("/default/lab/jobs", "task_queue", "tier"),
@@ -33,15 +37,15 @@ type Histories = watch::Sender<BTreeMap<&'static str, History>>;
 
 #[test]
 fn no_promise_is_broken_whatever_happens_to_one_broker() {
-    run(Cluster::start_as(false));
+    run(Faults::start(false));
 }
 
 #[test]
 fn nor_with_tls_and_tokens() {
-    run(Cluster::start_as(true));
+    run(Faults::start(true));
 }
 
-fn run(mut cluster: Cluster) {
+fn run((mut cluster, faults): (Cluster, Faults)) {
     let (mut random, seed) = Random::seeded();
     println!("faults from DANUBE_TEST_SEED={seed}");
     let rounds =
@@ -62,14 +66,24 @@ fn run(mut cluster: Cluster) {
         runtime.spawn(produce(client.clone(), topic, histories.clone(), stop.clone()))
     });
     runtime.spawn(work(cluster.client(1), histories.clone()));
-    runtime.block_on(progress(&cluster, &histories));
+    runtime.block_on(progress(&cluster, &histories, TOPICS.len()));
+    let mut left = Vec::new();
     for round in 1..=rounds {
+        if left.is_empty() {
+            left.extend(0..FAULTS);
+        }
         let victim = cluster.owner(TOPICS[random.below(TOPICS.len() as u64) as usize].0);
         let begun = Instant::now();
         cluster.avoid(victim);
-        let fault = strike(&mut cluster, victim, random.below(10));
+        let goes_on = |cluster: &Cluster, topics: usize| {
+            runtime.block_on(progress(cluster, &histories, topics))
+        };
+        let fault = match left.swap_remove(random.below(left.len() as u64) as usize) {
+            fault @ 0..10 => strike(&mut cluster, victim, fault),
+            fault => disturb(&cluster, &faults, victim, (fault, random.below(1 << 32)), goes_on),
+        };
         cluster.until_healthy();
-        runtime.block_on(progress(&cluster, &histories));
+        goes_on(&cluster, TOPICS.len());
         println!("round {round}: broker {victim} {fault}; {:?}", begun.elapsed());
     }
     stop.cancel();
@@ -137,9 +151,54 @@ fn strike(cluster: &mut Cluster, victim: usize, fault: u64) -> &'static str {
     }
 }
 
-/// Waits until a worker has finished a message of each topic that was published after this call.
-async fn progress(cluster: &Cluster, histories: &Histories) {
-    for (topic, ..) in TOPICS {
+/// Has something be wrong around a broker that lives, and mends it; what that was.
+fn disturb(
+    cluster: &Cluster,
+    faults: &Faults,
+    victim: usize,
+    (fault, seed): (u64, u64),
+    goes_on: impl Fn(&Cluster, usize),
+) -> &'static str {
+    let (others, alone) = (&[1, 2].map(|step| (victim + step) % 3), &[victim]);
+    let seed = 1 + seed.cast_signed();
+    let (own, theirs, told) = match fault {
+        10 => (Fault::CutFrom(others), Fault::CutFrom(alone), "is cut off"),
+        11 => (Fault::CutFrom(others), Fault::None, "reaches nobody"),
+        12 => (Fault::None, Fault::CutFrom(alone), "is reached by nobody"),
+        13 => (Fault::Lossy(others, seed), Fault::Lossy(alone, seed), "has a bad network"),
+        14 => (Fault::Clock(3_600), Fault::None, "is an hour ahead"),
+        // With more it rightly refuses the tokens of this test, which are from its future.
+        15 if cluster.is_secured => (Fault::Clock(-4), Fault::None, "is 4 s behind"),
+        15 => (Fault::Clock(-3_600), Fault::None, "is an hour behind"),
+        16 => (Fault::LogStalls, Fault::None, "has a log that stalls"),
+        _ => (Fault::DiskStalls, Fault::None, "has a disk that stalls"),
+    };
+    println!("broker {victim} {told}");
+    (0..3).for_each(|at| faults.set(cluster, at, if at == victim { own } else { theirs }));
+    match fault {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "what comes of it depends on who leads, so it outlasts every timeout"
+        )]
+        11 | 12 => std::thread::sleep(Duration::from_secs(7)),
+        13..=15 => {
+            // It may be refused.
+            cluster.ctl(&format!("topics unload {}", TOPICS[seed as usize % TOPICS.len()].0));
+            goes_on(cluster, TOPICS.len());
+        }
+        _ => {
+            cluster.until_away(victim);
+            // But for the one on its disk alone.
+            goes_on(cluster, TOPICS.len() - 1);
+        }
+    }
+    (0..3).for_each(|at| faults.set(cluster, at, Fault::None));
+    told
+}
+
+/// Waits until a worker has finished a message of each of the first `topics` that was published after this call.
+async fn progress(cluster: &Cluster, histories: &Histories, topics: usize) {
+    for (topic, ..) in TOPICS.into_iter().take(topics) {
         let last = histories.borrow()[topic].published.keys().next_back().copied();
         let mut told = histories.subscribe();
         let goes_on = told.wait_for(|all| {
@@ -200,8 +259,10 @@ async fn work(client: Client, histories: Histories) {
                 worked.push((delivered(message), false));
             }
         });
+        // Those that wait for a stalled disk are not to hold up the other topics.
+        let until = tokio::time::Instant::now() + Duration::from_secs(2);
         for (topic, at, ack) in acks {
-            let is_acked = ack.await.is_ok();
+            let is_acked = matches!(timeout_at(until, ack).await, Ok(Ok(_)));
             histories.send_modify(|all| {
                 all.get_mut(topic).expect("one of ours").worked[at].1 = is_acked
             });

@@ -2,10 +2,15 @@
 
 mod attacks;
 mod failover;
+#[cfg(target_os = "linux")]
+mod faults;
+#[cfg(target_os = "linux")]
 mod history;
+#[cfg(target_os = "linux")]
 mod lab;
 mod operating;
 mod tasks;
+mod upgrade;
 
 use crate::harness::{Node, Run, danube};
 use danube_sdk::Client;
@@ -21,6 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(90);
 struct Cluster {
     nodes: Vec<Node>,
     ids: Vec<u64>,
+    /// Their ports for brokers.
+    raft: [String; 3],
     /// The one that commands go to.
     asked: usize,
     is_secured: bool,
@@ -66,7 +73,14 @@ impl Cluster {
             });
             starting.map(|node| node.join().expect("it starts"))
         });
-        let mut cluster = Cluster { nodes: nodes.into(), ids: vec![], asked: 0, is_secured, home };
+        let mut cluster = Cluster {
+            nodes: nodes.into(),
+            ids: vec![],
+            raft: addresses,
+            asked: 0,
+            is_secured,
+            home,
+        };
         cluster.ids = (0..3).map(|at| cluster.id_of(at)).collect();
         cluster
     }

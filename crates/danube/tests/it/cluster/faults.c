@@ -1,0 +1,90 @@
+// Loaded into a broker by `faults.rs`, which says through a shared file what is to go wrong.
+// In C, as it stands in for functions of the C library.
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <netinet/in.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/socket.h>
+#include <sys/uio.h>
+#include <time.h>
+#include <unistd.h>
+
+#define REAL(name) static __typeof__(name) *real; if (!real) real = dlsym(RTLD_NEXT, #name)
+enum { PEERS = 4, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2 };
+
+static volatile struct { int64_t clock_s, stalled, seed, peers[PEERS]; } none, *faults = &none;
+// Connections that have lost bytes. They are silent while the cut lasts, and reset after it.
+static volatile char broken[SOCKETS];
+
+__attribute__((constructor)) static void map(void) {
+    faults = mmap(NULL, sizeof none, PROT_READ, MAP_SHARED, open(getenv("FAULTS"), O_RDONLY), 0);
+}
+
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    REAL(clock_gettime);
+    int result = real(clock, now);
+    if (clock == CLOCK_REALTIME) now->tv_sec += faults->clock_s;
+    return result;
+}
+
+int fdatasync(int file) {
+    REAL(fdatasync);
+    char thread[16] = "";
+    if (faults->stalled) prctl(PR_GET_NAME, thread);
+    while (faults->stalled == ALL_DISKS || (faults->stalled == LOG_DISK && strstr(thread, "journal"))) usleep(10000);
+    return real(file);
+}
+
+int close(int file) {
+    REAL(close);
+    broken[(unsigned)file % SOCKETS] = 0;
+    return real(file);
+}
+
+static int is_hit(int socket) {
+    struct sockaddr_in peer;
+    socklen_t len = sizeof peer;
+    if (!faults->peers[0] || getpeername(socket, (struct sockaddr *)&peer, &len)) return 0;
+    for (int at = 0; at < PEERS; at++)
+        if (faults->peers[at] == ((int64_t)ntohl(peer.sin_addr.s_addr) << 16 | ntohs(peer.sin_port))) return 1;
+    return 0;
+}
+
+// 0: the bytes go. Otherwise what their sender is told.
+static ssize_t fate(int socket, size_t len) {
+    static _Atomic uint64_t count;
+    volatile char *is_broken = &broken[(unsigned)socket % SOCKETS];
+    if (is_hit(socket)) {
+        if (!faults->seed) return *is_broken = 1, len;
+        uint64_t chance = (faults->seed + count++) * 0x9e3779b97f4a7c15 >> 32;
+        usleep(chance % 20000);
+        *is_broken |= chance % 23 == 0;
+    }
+    return *is_broken ? (errno = ECONNRESET, -1) : 0;
+}
+
+ssize_t send(int socket, const void *bytes, size_t len, int flags) {
+    REAL(send);
+    return fate(socket, len) ?: real(socket, bytes, len, flags);
+}
+
+static size_t sum(const struct iovec *parts, size_t count) {
+    return count ? parts->iov_len + sum(parts + 1, count - 1) : 0;
+}
+
+ssize_t writev(int socket, const struct iovec *parts, int count) {
+    REAL(writev);
+    return fate(socket, sum(parts, count)) ?: real(socket, parts, count);
+}
+
+ssize_t sendmsg(int socket, const struct msghdr *message, int flags) {
+    REAL(sendmsg);
+    return fate(socket, sum(message->msg_iov, message->msg_iovlen)) ?: real(socket, message, flags);
+}

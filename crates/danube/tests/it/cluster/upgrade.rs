@@ -1,0 +1,103 @@
+//! A cluster of the previous version becomes one of this version, broker by broker, under a client.
+
+use super::{Cluster, PATIENCE};
+use crate::harness::{DANUBE, Node};
+use crate::wire::within;
+use std::process::Command;
+
+const JOBS: &str = "/default/jobs";
+/// The last commit of the format level before the present one. It becomes a tag once there are releases.
+const PREVIOUS: &str = "60c1b0a02e1f7e623a9b3dbe2857f1ea190cef5f";
+
+/// Built once from this repository's history, which takes some minutes; only the binary is kept.
+fn previous_binary() -> String {
+    let binary = format!("{}/danube-{PREVIOUS}", env!("CARGO_TARGET_TMPDIR"));
+    let build = r#"set -e
+        [ -x "$1" ] && exit
+        echo "building the previous version, $0" >&2
+        mkdir -p "$1.source"
+        git -C ../.. archive "$0" | tar -x -C "$1.source"
+        cd "$1.source"
+        CARGO_INCREMENTAL=0 nice cargo build --quiet --locked --bin danube --target-dir target \
+            --config profile.dev.debug=false --config "profile.dev.package.'*'.opt-level=0"
+        mv target/debug/danube "$1"
+        rm -r "$1.source""#;
+    let built = Command::new("sh").args(["-c", build, PREVIOUS, &binary]).status();
+    assert!(
+        built.expect("there is a shell").success(),
+        "does this clone have the history? git fetch --unshallow"
+    );
+    binary
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn brokers_go_forth_and_back_until_the_upgrade_is_finalized() {
+    let previous = previous_binary();
+    let links = tempfile::tempdir().expect("a directory");
+    let install = |at: usize, binary: &str| {
+        let link = links.path().join(at.to_string());
+        let _ = std::fs::remove_file(&link);
+        std::os::unix::fs::symlink(binary, &link).expect("linked");
+        link.display().to_string()
+    };
+    let mut cluster = Cluster::start_by(true, &|at, flags| {
+        Node::start_under(&["sh", "-c", r#"shift; exec "$0" "$@""#, &install(at, &previous)], flags)
+    });
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
+    let client = cluster.client(0);
+    let producer = client.producer(JOBS).timeout(PATIENCE).open().await.expect("opens");
+    let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
+    // Enough for sealed files.
+    let round_trips = async |step: usize| {
+        for payload in (0..20).map(|number| format!("{step} {number:02} ").repeat(20_000)) {
+            producer.send(payload.clone(), None).await.expect("published");
+            let message = within("a message", consumer.next()).await.expect("it comes");
+            assert!(message.payload() == payload, "step {step}");
+            consumer.ack(&message).await.expect("acknowledged");
+        }
+    };
+    // The owner is replaced each time, so that the topic moves and fails over between the versions.
+    let forth = [0, 1, 2].map(|at| (at, DANUBE));
+    for (step, (at, binary)) in
+        [forth, forth.map(|(at, _)| (at, &*previous)), forth].concat().into_iter().enumerate()
+    {
+        cluster.avoid(at);
+        let third = format!(
+            "--broker-id {}",
+            cluster.ids[(0..3).find(|it| ![at, cluster.owner(JOBS)].contains(it)).expect("three")]
+        );
+        if cluster.owner(JOBS) != at {
+            cluster.ok(&format!("brokers unload {third}"));
+            cluster.ok(&format!("topics unload {JOBS}"));
+            cluster.ok(&format!("brokers activate {third}"));
+        }
+        if step % 2 == 0 {
+            cluster.nodes[at].kill()
+        } else {
+            cluster.nodes[at].terminate()
+        };
+        round_trips(step).await;
+        install(at, binary);
+        cluster.nodes[at].restart();
+        cluster.until_healthy();
+    }
+    cluster.ok("cluster finalize-upgrade --yes");
+    cluster.ok(&format!("topics unload {JOBS}"));
+    round_trips(9).await;
+    assert!(cluster.nodes[0].terminate().success());
+    let mut back = Command::new(&previous);
+    back.args([
+        "start",
+        "--broker-addr",
+        "127.0.0.1:0",
+        "--http-addr",
+        "127.0.0.1:0",
+        "--raft-addr",
+        &cluster.raft[0],
+    ]);
+    back.arg("--config-file").arg(cluster.home.path().join("danube.yml"));
+    let back = back.arg("--data-dir").arg(cluster.nodes[0].data_dir()).output().expect("it runs");
+    let said = String::from_utf8_lossy(&back.stderr);
+    assert!(!back.status.success() && said.contains("level"), "{said}");
+}
