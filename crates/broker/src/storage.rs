@@ -375,6 +375,7 @@ impl Shipper {
         tokio::select! {
             done = shipping.run(cutter, bases) => Ok(done?),
             never = buffering => match never {},
+            never = danube_tier::keep_sweeping(&place) => match never {},
         }
     }
 

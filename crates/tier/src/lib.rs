@@ -19,6 +19,7 @@ mod probe;
 mod restore;
 mod ship;
 mod survey;
+mod sweep;
 mod watched;
 
 pub use away::AwayDisk;
@@ -32,4 +33,5 @@ pub use probe::{Check, Finding, Report, probe};
 pub use restore::{Owner, RestoreError, Restored, restore};
 pub use ship::{Beside, ShipError, Shipped, Shipping};
 pub use survey::{LogNote, Sum, Survey, survey};
+pub use sweep::keep_sweeping;
 pub use watched::{Pulse, Requests, watch};

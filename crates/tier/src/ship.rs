@@ -34,6 +34,8 @@ const HASTE: Duration = Duration::from_millis(100);
 /// Bytes after which a restore shall begin later, and the time after which it shall in any case.
 const STATE_BYTES: u64 = 256 << 20;
 const STATE_AGE: Duration = Duration::from_hours(1);
+/// States that follow the last write at that pace. What is old is told by their times, so without them it would stay.
+const IDLE_STATES: u8 = 2;
 /// Pause between two looks at what is needed no more: each reads all states of the last hour.
 const CLEAN_PAUSE: Duration = Duration::from_mins(10);
 
@@ -131,6 +133,8 @@ pub struct Shipping {
     /// Bytes since the last state, and when that was.
     since: (u64, Option<Instant>),
     states_every: u64,
+    /// States in a row before which nothing was written.
+    idle_states: u8,
     /// The number in the name of the last state.
     last_state: u64,
     states: States,
@@ -157,6 +161,7 @@ impl Shipping {
             state_wanted,
             state_awaited: None,
             last_state: 0,
+            idle_states: 0,
             store,
             run,
             beside,
@@ -407,7 +412,8 @@ impl Shipping {
         self.begins_again.is_some()
             || self.state_awaited.is_some()
             || at.is_none_or(|at| {
-                bytes >= self.states_every || (bytes > 0 && at.elapsed() >= STATE_AGE)
+                let is_untidy = bytes > 0 || self.idle_states < IDLE_STATES;
+                bytes >= self.states_every || (is_untidy && at.elapsed() >= STATE_AGE)
             })
     }
 
@@ -420,6 +426,8 @@ impl Shipping {
                 }
                 let next = self.shipper.next();
                 let from = self.begins.front().map_or(next, |(number, _)| *number);
+                self.idle_states =
+                    if self.since.0 == 0 { self.idle_states.saturating_add(1) } else { 0 };
                 self.since = (0, Some(Instant::now()));
                 let there = self.there.take();
                 self.last_state = next.max(self.last_state + 1);
