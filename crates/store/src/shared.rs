@@ -21,7 +21,7 @@ use danube_core::delivery::progress::ProgressRecord;
 use danube_core::sequence::Opened;
 use danube_core::{Epoch, Offset, ProducerId, TopicId, WalSyncMode};
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -216,8 +216,9 @@ pub(crate) struct Shared {
     pub settled: AtomicU64,
     /// Answers that wait until what they are about is safe elsewhere.
     pub waits: Waits,
-    /// Sealed files that somebody reads whatever becomes of them: they may go, and are not written again.
-    pub lent: Mutex<BTreeSet<u64>>,
+    /// Sealed files that somebody reads whatever becomes of them, once for each reader: they may go, and are not written
+    /// again.
+    pub lent: Mutex<Vec<u64>>,
     /// Whether the last large append found no room.
     pub disk_full: AtomicBool,
     /// Whether a journal file may be made durable while the next one is written: for that it has to

@@ -80,15 +80,18 @@ enum Whom {
 impl Drop for Cutter {
     /// Nobody ships any more, so nothing has to stay for that, and nobody has to wait.
     fn drop(&mut self) {
+        // Under the lock under which the next one begins, or this would undo what that one holds.
+        let files = self.shared.files.lock();
         if self.shared.cutters[self.whom as usize].load(Acquire) != self.turn {
             return;
         }
-        self.waiting().tell(None);
-        self.waiting().give_up();
         if self.whom == Whom::Store {
             self.shared.shipped_below.store(u64::MAX, Release);
-            self.shared.wake.set();
         }
+        drop(files);
+        self.waiting().tell(None);
+        self.waiting().give_up();
+        self.shared.wake.set();
     }
 }
 
@@ -96,14 +99,14 @@ impl Cutter {
     /// Begins with the oldest frame that is not in a sealed file.
     pub(crate) fn new(shared: Arc<Shared>) -> Cutter {
         let files = Files::new(Arc::clone(&shared), Arc::clone(&shared.disk));
-        // Taken under the lock under which files go: from now on this one stays.
+        // From now on this one stays, unless it is being sealed already.
         let known = shared.files.lock();
         let (first, lsn) = known.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
         shared.shipped_below.store(first, Release);
-        drop(known);
-        let tip = Tip { lsn, ..Tip::default() };
         let (whom, at) = (Whom::Store, (first, FILE_HEADER_LEN as u64));
         let turn = shared.cutters[whom as usize].fetch_add(1, AcqRel) + 1;
+        drop(known);
+        let tip = Tip { lsn, ..Tip::default() };
         Cutter { shared, files, tip, at, whom, turn }
     }
 
@@ -174,21 +177,28 @@ impl Cutter {
             Whom::Store => flush(&self.shared)?,
             Whom::Buffer => self.shared.settled.load(Acquire),
         };
-        let first = self.shared.files.lock().first_key_value().map(|(_, lsn)| *lsn);
-        // What was sealed before this began is not in the journal any more.
-        self.tip.lsn = self.tip.lsn.max(first.unwrap_or(end));
-        if self.tip.lsn >= end {
-            return Ok(None);
-        }
-        let begun = (self.tip, self.at);
-        let cut = self.cut((number, id), bytes_max, end).map_err(|error| {
-            let path = self.shared.path(self.at.0);
-            TendError::io("ship what is in", &path, &error)
-        });
-        if cut.is_err() {
+        loop {
+            // What was sealed before this began is not in the journal any more.
+            self.tip.lsn = self.tip.lsn.max(self.oldest().unwrap_or(end));
+            if self.tip.lsn >= end {
+                return Ok(None);
+            }
+            let begun = (self.tip, self.at);
+            let error = match self.cut((number, id), bytes_max, end) {
+                Ok(cut) => return Ok(Some(cut)),
+                Err(error) => TendError::io("ship what is in", &self.shared.path(self.at.0), &error),
+            };
             (self.tip, self.at) = begun;
+            // A file that could not wait for the store may also go while it is read.
+            if self.oldest().is_some_and(|oldest| oldest <= self.tip.lsn) {
+                return Err(error);
+            }
         }
-        cut.map(Some)
+    }
+
+    /// Log sequence number of the first frame that the journal still has.
+    fn oldest(&self) -> Option<u64> {
+        self.shared.files.lock().first_key_value().map(|(_, lsn)| *lsn)
     }
 
     fn cut(&mut self, (number, id): (u64, u128), bytes_max: usize, end: u64) -> io::Result<Cut> {

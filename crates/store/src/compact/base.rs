@@ -104,7 +104,10 @@ impl Drop for Base {
     fn drop(&mut self) {
         let mut lent = self.shared.lent.lock();
         for file in &self.files {
-            lent.remove(&file.number);
+            // The base of a shipping that has ended may outlive the taking of the next one's.
+            if let Some(at) = lent.iter().rposition(|number| *number == file.number) {
+                lent.swap_remove(at);
+            }
         }
     }
 }

@@ -1,12 +1,13 @@
 //! What is shipped of one log opens as another.
 
-use super::{ALL, files, open, put, read, record, topic};
+use super::failing_disk::FailingDisk;
+use super::{ALL, files, journal_files, open, options, put, read, record, topic};
 use crate::{AppendError, Cut, Cutter, Rebuild, RebuildError, Store, TopicLog};
 use danube_core::delivery::progress::{ProgressRecord, Step};
 use danube_core::intent::Persistence;
 use danube_core::{Offset, SubscriptionId, WalSyncMode};
 use std::fs;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 /// Of no matter here.
 const ID: u128 = 7;
@@ -139,6 +140,23 @@ fn what_is_not_safe_elsewhere_stays_in_the_journal() {
     drop(cutter);
     store.tend().expect("tends");
     assert!(store.stats().files_sealed > sealed, "nobody ships any more");
+}
+
+#[test]
+fn a_file_that_goes_while_it_is_cut_is_passed_over_like_one_that_went_before() {
+    let (home, disk) = (tempfile::tempdir().expect("a directory"), FailingDisk::default());
+    let options = crate::StoreOptions { journal_files_held_max: 1, ..options(home.path()) };
+    let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {});
+    let store = Arc::new(store.expect("opens"));
+    write(&store, 0..400);
+    let (mut cutter, first) = (store.cutter(), journal_files(home.path()).remove(0));
+    let background = Arc::clone(&store);
+    let compact = Box::new(move || background.tend().expect("tends"));
+    disk.set(|condition| condition.before_open = Some((first.clone(), compact)));
+    let cut = cutter.next(0, ID, usize::MAX).expect("cuts").expect("there is something");
+    assert!(!disk.is_waiting() && !first.exists());
+    let base = store.bases().take().expect("there is a base");
+    assert_eq!((cut.begin, cut.end), (base.lsn, store.stats().frames));
 }
 
 #[test]
