@@ -166,9 +166,10 @@ impl Producer {
 #[derive(Debug, Clone, Default)]
 pub struct Sequences {
     producers: BTreeMap<ProducerId, Producer>,
-    /// Producers by their last use.
-    by_use: BTreeMap<u64, ProducerId>,
     uses: u64,
+    /// Who goes next for want of room, from the back, unless it was used since. Found for many at once: to keep all in
+    /// order would cost every batch.
+    oldest: Vec<(u64, ProducerId)>,
 }
 
 impl PartialEq for Sequences {
@@ -203,8 +204,8 @@ impl Sequences {
             return Admission::Refused(Fenced { epoch });
         }
         if origin.after <= written && written < origin.first_sequence {
-            known.written = batch_last;
-            self.touch(origin.producer);
+            self.uses += 1;
+            (known.written, known.used) = (batch_last, self.uses);
             return Admission::Append;
         }
         if count == 0 || batch_last > last {
@@ -238,10 +239,10 @@ impl Sequences {
     pub fn export(
         &self,
     ) -> impl Iterator<Item = (ProducerId, u32, u64, impl Iterator<Item = Run>)> {
-        self.by_use.values().filter_map(|id| {
-            let known = self.producers.get(id)?;
-            Some((*id, known.epoch, known.last, known.runs.iter().copied()))
-        })
+        let mut all: Vec<_> = self.producers.iter().collect();
+        all.sort_unstable_by_key(|(_, known)| known.used);
+        all.into_iter()
+            .map(|(id, known)| (*id, known.epoch, known.last, known.runs.iter().copied()))
     }
 
     /// Takes what [`export`](Self::export) gave, in its order.
@@ -273,17 +274,23 @@ impl Sequences {
     /// The producer, made if it is new, as the one used last.
     fn touch(&mut self, id: ProducerId) -> &mut Producer {
         self.uses += 1;
-        if !self.producers.contains_key(&id)
-            && self.producers.len() >= PRODUCERS_MAX
-            && let Some((_, oldest)) = self.by_use.pop_first()
-        {
-            self.producers.remove(&oldest);
+        while self.producers.len() >= PRODUCERS_MAX && !self.producers.contains_key(&id) {
+            self.forget_oldest();
         }
         let known = self.producers.entry(id).or_default();
-        self.by_use.remove(&known.used);
         known.used = self.uses;
-        self.by_use.insert(self.uses, id);
         known
+    }
+
+    /// One step towards forgetting the producer that was silent longest.
+    fn forget_oldest(&mut self) {
+        let Some((used, id)) = self.oldest.pop() else {
+            self.oldest = self.producers.iter().map(|(id, known)| (known.used, *id)).collect();
+            return self.oldest.sort_unstable_by(|one, other| other.cmp(one));
+        };
+        if self.producers.get(&id).is_some_and(|known| known.used == used) {
+            self.producers.remove(&id);
+        }
     }
 }
 

@@ -84,6 +84,17 @@ fn what_is_remembered_is_bounded() {
 }
 
 #[test]
+fn who_was_silent_longest_is_forgotten_first_also_after_others_were() {
+    let (mut sequences, max) = (Sequences::default(), PRODUCERS_MAX as u64);
+    // Producer 1 goes first; 2 would be next, and comes back just before.
+    for id in (0..max).chain([0, max, 2, max + 1]) {
+        sequences.open(ProducerId(id));
+    }
+    let kept: Vec<u64> = sequences.export().map(|(id, ..)| id.0).collect();
+    assert_eq!(kept, (4..max).chain([0, max, 2, max + 1]).collect::<Vec<_>>());
+}
+
+#[test]
 fn a_checkpoint_and_the_log_behind_it_say_the_same() {
     let mut sequences = Sequences::default();
     sequences.open(P);
