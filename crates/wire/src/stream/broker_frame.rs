@@ -114,6 +114,8 @@ impl Deliveries {
                 (EPOCH, Value::Number(number)) => deliveries.epoch = narrow(number),
                 (LEASE_MS, Value::Number(number)) => deliveries.lease_ms = number,
                 (MESSAGES, Value::Delimited(range)) => {
+                    // Of a queue among many there is mostly one.
+                    deliveries.messages.reserve_exact(deliveries.messages.is_empty().into());
                     deliveries.messages.push(Delivered::decode(bytes, range)?);
                 }
                 _ => {}
@@ -155,7 +157,7 @@ impl BrokerFrame {
                 (DELIVERIES, Value::Delimited(range)) => {
                     frame.deliveries.push(Deliveries::decode(&bytes, range)?);
                 }
-                _ => frame.rest.merge(bytes.slice(start..at)).map_err(|_| Broken {
+                _ => frame.rest.merge(&bytes[start..at]).map_err(|_| Broken {
                     at: start,
                     what: "a field that is not what the contract says",
                 })?,

@@ -84,6 +84,11 @@ impl Buf for Chunks {
 
     fn advance(&mut self, count: usize) {
         assert!(count <= self.len, "advanced beyond the end");
+        if count < self.first.len() {
+            // Without a slice of its own, which would count as one more who shares the piece.
+            self.len -= count;
+            return self.first.advance(count);
+        }
         let mut passed = 0;
         while passed < count {
             passed += self.take(count - passed).len();

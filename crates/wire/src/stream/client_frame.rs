@@ -208,7 +208,11 @@ impl ClientFrame {
                 continue;
             }
             let broken = |_| Broken { at, what: "a message that is not what the contract says" };
-            frame.rest.merge(&*bytes.copy_to_bytes(front_len + len)).map_err(broken)?;
+            match bytes.chunk().get(..front_len + len) {
+                Some(field) => frame.rest.merge(field).map(|()| bytes.advance(front_len + len)),
+                None => frame.rest.merge(&*bytes.copy_to_bytes(front_len + len)),
+            }
+            .map_err(broken)?;
         }
         Ok(frame)
     }

@@ -240,7 +240,9 @@ pub fn encode(frame: &ClientFrame) -> Result<Bytes, Status> {
 fn pieces(frame: &ClientFrame) -> Result<Vec<Bytes>, Status> {
     let len = frame.encoded_len();
     let prefix = u32::try_from(len).map_err(|_| Status::out_of_range("a frame of over 4 GiB"))?;
-    let mut head = BytesMut::with_capacity(PREFIX_LEN + len.min(2 * SHARE_MIN));
+    let lens = frame.batches.iter().map(|batch| batch.messages.bytes().len());
+    let shared: usize = lens.filter(|len| *len >= SHARE_MIN).sum();
+    let mut head = BytesMut::with_capacity(PREFIX_LEN + len - shared);
     head.put_u8(0);
     head.put_u32(prefix);
     let mut pieces = Vec::new();
