@@ -87,9 +87,6 @@ macro_rules! places {
 places! {
     /// What is counted of a topic.
     TopicCounter {
-        MessagesIn,
-        BytesIn,
-        Sent,
         RefusedRetry,
         RefusedExhausted,
         RefusedInvalid,
@@ -100,8 +97,6 @@ places! {
         RefusedDenied,
         RefusedUnsupported,
         RefusedInternal,
-        Appends,
-        AppendBytes,
         CheckedWarn,
         CheckedEnforce,
         MissingSchemaId,
@@ -111,7 +106,13 @@ places! {
         UnknownSubject,
         SchemaUnusable,
         HeartbeatPolls,
+        // What each message counts lies together.
         NotifierPolls,
+        MessagesIn,
+        BytesIn,
+        Sent,
+        Appends,
+        AppendBytes,
     }
 }
 places! {

@@ -36,7 +36,7 @@ use list::{
     SUBSCRIPTION_CLASSES, SubscriptionCounter, SubscriptionGauge, SubscriptionHistogram,
     TOPIC_CLASSES, TopicCounter, TopicGauge, TopicHistogram,
 };
-use numbers::{Block, Number};
+use numbers::{Block, Layout, Number};
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -74,13 +74,14 @@ pub(crate) struct Metrics {
     history: Mutex<History>,
 }
 
-fn topic_block() -> Block {
-    Block::new(TopicCounter::LEN, TopicGauge::LEN, &TOPIC_CLASSES)
-}
+static TOPIC: Layout =
+    Layout { gauges: TopicGauge::LEN, counters: TopicCounter::LEN, histograms: &TOPIC_CLASSES };
 
-fn subscription_block() -> Block {
-    Block::new(SubscriptionCounter::LEN, SubscriptionGauge::LEN, &SUBSCRIPTION_CLASSES)
-}
+static SUBSCRIPTION: Layout = Layout {
+    gauges: SubscriptionGauge::LEN,
+    counters: SubscriptionCounter::LEN,
+    histograms: &SUBSCRIPTION_CLASSES,
+};
 
 /// What is stored of the oldest message is when it was published; its age is shown, in seconds.
 fn show_subscription_gauge(place: usize, stored: u64, wall_ms: u64) -> f64 {
@@ -96,14 +97,14 @@ impl Metrics {
         let topics = Shelf::new(
             options.topics_max as usize,
             1,
-            topic_block,
+            &TOPIC,
             Ranking { traffic: TopicCounter::MessagesIn as usize, trouble: None },
             Gauges { show: plain, is_max: |_| false },
         );
         let subscriptions = Shelf::new(
             options.subscriptions_max as usize,
             2,
-            subscription_block,
+            &SUBSCRIPTION,
             Ranking {
                 traffic: SubscriptionCounter::MessagesOut as usize,
                 trouble: Some(SubscriptionGauge::TerminalBlocked as usize),
@@ -192,7 +193,7 @@ impl Metrics {
 
 /// The numbers of one topic.
 pub(crate) struct TopicMetrics {
-    block: Arc<Block>,
+    block: Block,
     names: Names,
     shelf: Arc<Shelf>,
     unloads: Arc<Number>,
@@ -207,15 +208,15 @@ impl Drop for TopicMetrics {
 
 impl TopicMetrics {
     fn count(&self, counter: TopicCounter, count: u64) {
-        self.block.counters[counter as usize].add(count);
+        self.block.counters()[counter as usize].add(count);
     }
 
     fn gauge(&self, gauge: TopicGauge, value: u64) {
-        self.block.gauges[gauge as usize].set(value);
+        self.block.gauges()[gauge as usize].set(value);
     }
 
     fn observe(&self, place: TopicHistogram, value: u64, times: u64) {
-        self.block.histograms[place as usize].observe(value, times);
+        self.block.observe(place as usize, value, times, Number::add);
     }
 
     /// Counts messages that were stored together and answered together.
@@ -270,7 +271,7 @@ impl TopicMetrics {
     pub(crate) fn turn(&self, by_timer: bool) {
         let counter =
             if by_timer { TopicCounter::HeartbeatPolls } else { TopicCounter::NotifierPolls };
-        self.block.counters[counter as usize].add_alone(1);
+        self.block.counters()[counter as usize].add_alone(1);
     }
 
     pub(crate) fn producers(&self, count: usize) {
@@ -304,7 +305,7 @@ pub(crate) enum MisfitKind {
 
 /// The numbers of one subscription. Its topic's actor alone counts them.
 pub(crate) struct SubscriptionMetrics {
-    block: Arc<Block>,
+    block: Block,
     names: Names,
     shelf: Arc<Shelf>,
 }
@@ -317,15 +318,15 @@ impl Drop for SubscriptionMetrics {
 
 impl SubscriptionMetrics {
     fn count(&self, counter: SubscriptionCounter, count: u64) {
-        self.block.counters[counter as usize].add_alone(count);
+        self.block.counters()[counter as usize].add_alone(count);
     }
 
     fn counted(&self, counter: SubscriptionCounter) -> u64 {
-        self.block.counters[counter as usize].get()
+        self.block.counters()[counter as usize].get()
     }
 
     fn gauge(&self, gauge: SubscriptionGauge, value: u64) {
-        self.block.gauges[gauge as usize].set(value);
+        self.block.gauges()[gauge as usize].set(value);
     }
 
     /// Counts messages handed to a connection together.
@@ -340,7 +341,7 @@ impl SubscriptionMetrics {
         if published.0 > 0 {
             let ms = now.0.saturating_sub(published.0);
             let place = SubscriptionHistogram::PublishToDeliver as usize;
-            self.block.histograms[place].observe_alone(ms, count as u64);
+            self.block.observe(place, ms, count as u64, Number::add_alone);
         }
     }
 

@@ -6,6 +6,7 @@
 //! Law: a number that only its topic's actor counts may use [`Number::add_alone`]; everything else
 //! uses [`Number::add`].
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -42,66 +43,66 @@ pub(super) struct Classes {
     pub(super) per_shown: f64,
 }
 
-/// Values by class.
-#[derive(Debug)]
-pub(super) struct Histogram {
-    classes: &'static Classes,
-    counts: Box<[Number]>,
-    sum: Number,
-}
-
-impl Histogram {
-    pub(super) fn new(classes: &'static Classes) -> Histogram {
-        let counts = (0..=classes.bounds.len()).map(|_| Number::default()).collect();
-        Histogram { classes, counts, sum: Number::default() }
-    }
-
-    fn class(&self, value: u64) -> &Number {
-        &self.counts[self.classes.bounds.partition_point(|bound| *bound < value)]
-    }
-
-    /// Counts `value` so many times.
-    pub(super) fn observe(&self, value: u64, times: u64) {
-        self.class(value).add(times);
-        self.sum.add(value.saturating_mul(times));
-    }
-
-    /// The same, when nobody else does at the same time.
-    pub(super) fn observe_alone(&self, value: u64, times: u64) {
-        self.class(value).add_alone(times);
-        self.sum.add_alone(value.saturating_mul(times));
-    }
-
-    /// Counts by class, then the sum.
-    fn read(&self) -> impl Iterator<Item = u64> {
-        self.counts.iter().chain([&self.sum]).map(Number::get)
+impl Classes {
+    /// Numbers of a histogram: its classes, then the sum.
+    fn len(&self) -> usize {
+        self.bounds.len() + 2
     }
 }
 
-/// The live numbers of one topic or subscription.
+/// What a block has, in this order.
 #[derive(Debug)]
+pub(super) struct Layout {
+    pub(super) gauges: usize,
+    pub(super) counters: usize,
+    pub(super) histograms: &'static [&'static Classes],
+}
+
+/// The live numbers of one topic or subscription, side by side: with many topics each further place in memory is a wait. A
+/// clone is the same block.
+#[derive(Debug, Clone)]
 pub(super) struct Block {
-    pub(super) counters: Box<[Number]>,
-    pub(super) gauges: Box<[Number]>,
-    pub(super) histograms: Box<[Histogram]>,
+    layout: &'static Layout,
+    numbers: Arc<[Number]>,
 }
 
 impl Block {
-    pub(super) fn new(counters: usize, gauges: usize, classes: &[&'static Classes]) -> Block {
-        let numbers = |len| (0..len).map(|_| Number::default()).collect();
-        Block {
-            counters: numbers(counters),
-            gauges: numbers(gauges),
-            histograms: classes.iter().map(|classes| Histogram::new(classes)).collect(),
-        }
+    pub(super) fn new(layout: &'static Layout) -> Block {
+        let classes: usize = layout.histograms.iter().map(|classes| classes.len()).sum();
+        let len = layout.gauges + layout.counters + classes;
+        Block { layout, numbers: (0..len).map(|_| Number::default()).collect() }
+    }
+
+    pub(super) fn is(&self, other: &Block) -> bool {
+        Arc::ptr_eq(&self.numbers, &other.numbers)
+    }
+
+    pub(super) fn gauges(&self) -> &[Number] {
+        &self.numbers[..self.layout.gauges]
+    }
+
+    pub(super) fn counters(&self) -> &[Number] {
+        &self.numbers[self.layout.gauges..][..self.layout.counters]
+    }
+
+    fn histogram(&self, place: usize) -> &[Number] {
+        let Layout { gauges, counters, histograms } = self.layout;
+        let before: usize = histograms[..place].iter().map(|classes| classes.len()).sum();
+        &self.numbers[gauges + counters + before..][..histograms[place].len()]
+    }
+
+    /// Counts `value` so many times in a histogram, by one of the two ways to `add`.
+    pub(super) fn observe(&self, place: usize, value: u64, times: u64, add: fn(&Number, u64)) {
+        let (bounds, numbers) = (self.layout.histograms[place].bounds, self.histogram(place));
+        add(&numbers[bounds.partition_point(|bound| *bound < value)], times);
+        add(&numbers[bounds.len() + 1], value.saturating_mul(times));
     }
 
     /// What it has counted so far.
     pub(super) fn counted(&self) -> Counted {
-        Counted {
-            counters: self.counters.iter().map(Number::get).collect(),
-            histograms: self.histograms.iter().map(|known| known.read().collect()).collect(),
-        }
+        let read = |numbers: &[Number]| numbers.iter().map(Number::get).collect();
+        let histograms = (0..self.layout.histograms.len()).map(|place| read(self.histogram(place)));
+        Counted { counters: read(self.counters()), histograms: histograms.collect() }
     }
 }
 
@@ -156,16 +157,18 @@ mod tests {
 
     #[test]
     fn what_is_counted_adds_up() {
-        let block = Block::new(2, 0, &[&CLASSES]);
-        block.counters[0].add(3);
-        block.counters[1].add_alone(4);
-        block.histograms[0].observe(10, 1);
-        block.histograms[0].observe(11, 2);
-        block.histograms[0].observe_alone(1_000, 1);
+        static LAYOUT: Layout = Layout { gauges: 1, counters: 2, histograms: &[&CLASSES] };
+        let block = Block::new(&LAYOUT);
+        block.gauges()[0].set(9);
+        block.counters()[0].add(3);
+        block.counters()[1].add_alone(4);
+        block.observe(0, 10, 1, Number::add);
+        block.observe(0, 11, 2, Number::add);
+        block.observe(0, 1_000, 1, Number::add_alone);
         let before = block.counted();
         assert_eq!(before.counters, [3, 4]);
         assert_eq!(before.histograms, [[1, 2, 1, 1_032]]);
-        block.counters[0].add(1);
+        block.counters()[0].add(1);
         let after = block.counted();
         assert_eq!(after.without(&before).counters, [1, 0]);
         assert_eq!(after.without(&Counted::default()), after);

@@ -5,10 +5,9 @@
 //! never while a message waits.
 
 use super::chosen::{Standing, choose};
-use super::numbers::{Block, Counted};
+use super::numbers::{Block, Counted, Layout};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Stands in the place of the name in the row of those without series of their own. No topic or
@@ -45,7 +44,7 @@ pub(super) struct Row {
 }
 
 struct Entry {
-    block: Arc<Block>,
+    block: Block,
     standing: Standing,
 }
 
@@ -66,8 +65,7 @@ pub(super) struct Shelf {
     own_max: usize,
     /// How many labels name a block.
     names: usize,
-    /// Makes a block.
-    empty: fn() -> Block,
+    layout: &'static Layout,
     ranking: Ranking,
     gauges: Gauges,
     entries: Mutex<Entries>,
@@ -77,17 +75,17 @@ impl Shelf {
     pub(super) fn new(
         own_max: usize,
         names: usize,
-        empty: fn() -> Block,
+        layout: &'static Layout,
         ranking: Ranking,
         gauges: Gauges,
     ) -> Shelf {
-        Shelf { own_max, names, empty, ranking, gauges, entries: Mutex::default() }
+        Shelf { own_max, names, layout, ranking, gauges, entries: Mutex::default() }
     }
 
     /// A new block under this name; one that was there goes.
-    pub(super) fn add(&self, names: Names) -> Arc<Block> {
-        let block = Arc::new((self.empty)());
-        let entry = Entry { block: Arc::clone(&block), standing: Standing::default() };
+    pub(super) fn add(&self, names: Names) -> Block {
+        let block = Block::new(self.layout);
+        let entry = Entry { block: block.clone(), standing: Standing::default() };
         let mut entries = self.entries.lock();
         if let Some(before) = entries.by_name.insert(names, entry) {
             entries.depart(&before);
@@ -96,9 +94,9 @@ impl Shelf {
     }
 
     /// Lets a block go, unless another has taken its place.
-    pub(super) fn remove(&self, names: &Names, block: &Arc<Block>) {
+    pub(super) fn remove(&self, names: &Names, block: &Block) {
         let mut entries = self.entries.lock();
-        let is_there = |entry: &Entry| Arc::ptr_eq(&entry.block, block);
+        let is_there = |entry: &Entry| entry.block.is(block);
         if entries.by_name.get(names).is_some_and(is_there)
             && let Some(gone) = entries.by_name.remove(names)
         {
@@ -111,8 +109,8 @@ impl Shelf {
         let entries = self.entries.lock();
         let mut sum = entries.gone.clone();
         for entry in entries.by_name.values() {
-            sum.resize(sum.len().max(entry.block.counters.len()), 0);
-            for (sum, counter) in sum.iter_mut().zip(&entry.block.counters) {
+            sum.resize(sum.len().max(entry.block.counters().len()), 0);
+            for (sum, counter) in sum.iter_mut().zip(entry.block.counters()) {
                 *sum = sum.wrapping_add(counter.get());
             }
         }
@@ -125,8 +123,9 @@ impl Shelf {
         let passed = now.saturating_sub(entries.looked_at.unwrap_or(now));
         entries.looked_at = Some(now);
         for Entry { block, standing } in entries.by_name.values_mut() {
-            let troubled = self.ranking.trouble.is_some_and(|gauge| block.gauges[gauge].get() > 0);
-            standing.look(block.counters[self.ranking.traffic].get(), troubled, passed);
+            let troubled =
+                self.ranking.trouble.is_some_and(|gauge| block.gauges()[gauge].get() > 0);
+            standing.look(block.counters()[self.ranking.traffic].get(), troubled, passed);
         }
         let own = {
             let standings: Vec<&Standing> =
@@ -140,7 +139,7 @@ impl Shelf {
             standing.place(own, &counted);
             let (in_own, in_rest) = standing.split(&counted);
             rest.counted.add(&in_rest);
-            let gauges = block.gauges.iter().enumerate();
+            let gauges = block.gauges().iter().enumerate();
             let gauges =
                 gauges.map(|(index, known)| (self.gauges.show)(index, known.get(), wall_ms));
             if own {
@@ -153,7 +152,7 @@ impl Shelf {
         }
         entries.has_rest |= rest.is_used || rest.counted.counters.iter().any(|count| *count > 0);
         if entries.has_rest {
-            rows.push(rest.row(self.names, &(self.empty)()));
+            rows.push(rest.row(self.names, &Block::new(self.layout)));
         }
         rows
     }
@@ -192,7 +191,7 @@ impl Rest {
 
     fn row(mut self, names: usize, empty: &Block) -> Row {
         self.counted.add(&empty.counted());
-        self.gauges.resize(empty.gauges.len(), 0.0);
+        self.gauges.resize(empty.gauges().len(), 0.0);
         let names = vec![REST.to_owned(); names];
         Row { names, counted: self.counted, gauges: self.gauges, is_back: false }
     }
