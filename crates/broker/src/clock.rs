@@ -18,7 +18,12 @@ impl Clock {
 
     /// The present moment on the monotonic clock.
     pub(crate) fn now(&self) -> Tick {
-        Tick(u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX))
+        Clock::tick(self.elapsed())
+    }
+
+    /// The moment at which so much had [`elapsed`](Self::elapsed).
+    pub(crate) fn tick(elapsed: Duration) -> Tick {
+        Tick(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Time since the clock's start, fine enough to measure a latency with.

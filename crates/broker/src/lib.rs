@@ -56,3 +56,6 @@ pub use options::{
     SecurityOptions, StorageOptions,
 };
 pub use restore::{RestoreFailed, restore};
+
+/// A table that every message is looked up in: hashing takes a fraction of the default's time.
+type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

@@ -24,6 +24,7 @@ use danube_core::intent::Persistence;
 use danube_core::{Fault, Incarnation, TopicName, WallMs};
 use danube_meta::Meta;
 use danube_store::Store;
+use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -75,6 +76,7 @@ pub(crate) struct Node {
     pub(crate) stopping: CancellationToken,
     /// The revision of the catalog that this broker works by.
     pub(crate) followed: watch::Sender<u64>,
+    last_settings: Mutex<Option<Arc<TopicSettings>>>,
     bound: OnceLock<Bound>,
 }
 
@@ -113,6 +115,7 @@ impl Node {
             publish_memory: Arc::new(Semaphore::new(PUBLISH_BYTES_MAX)),
             stopping: CancellationToken::new(),
             followed: watch::Sender::new(0),
+            last_settings: Mutex::default(),
             bound: OnceLock::new(),
         }
     }
@@ -222,14 +225,17 @@ impl Node {
         assert!(first.is_ok(), "the listeners are bound once");
     }
 
-    /// What holds for a topic, with all layers resolved.
+    /// What holds for a topic, with all layers resolved. Topics that are alike and come one after the other share it.
     pub(crate) fn settings(
         &self,
         catalog: &Catalog,
         name: &TopicName,
         topic: &Topic,
-    ) -> TopicSettings {
-        TopicSettings::resolve(catalog, name, topic, &self.defaults)
+    ) -> Arc<TopicSettings> {
+        let settings = TopicSettings::resolve(catalog, name, topic, &self.defaults);
+        let mut last = self.last_settings.lock();
+        last.take_if(|last| **last != settings);
+        Arc::clone(last.get_or_insert_with(|| Arc::new(settings)))
     }
 
     /// The topic, or the partitions of it, that `name` stands for.

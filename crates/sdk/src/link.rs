@@ -25,6 +25,9 @@ use tokio::time::{Sleep, sleep_until};
 /// Largest frame that is taken, in bytes: a message may be large, and many producers answered at once.
 const FRAME_LEN_MAX: usize = 64 * 1024 * 1024;
 
+/// What has a number in a session.
+pub(crate) type ByNumber<T> = HashMap<u32, T, foldhash::fast::RandomState>;
+
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -36,10 +39,10 @@ pub(crate) struct Link {
 
 #[derive(Debug)]
 struct State {
-    lanes: HashMap<u32, Arc<Lane>>,
-    members: HashMap<u32, Arc<Member>>,
+    lanes: ByNumber<Arc<Lane>>,
+    members: ByNumber<Arc<Member>>,
     /// What consumers have joined, by the broker's numbers.
-    queues: HashMap<u32, Arc<Queue>>,
+    queues: ByNumber<Arc<Queue>>,
     last_number: u32,
     /// Those that have something to send; each at most once.
     ready: VecDeque<Speaker>,
@@ -84,9 +87,9 @@ impl Link {
     /// A session that nobody has begun.
     pub(crate) fn new(route: Route) -> Arc<Link> {
         let state = State {
-            lanes: HashMap::new(),
-            members: HashMap::new(),
-            queues: HashMap::new(),
+            lanes: ByNumber::default(),
+            members: ByNumber::default(),
+            queues: ByNumber::default(),
             last_number: 0,
             ready: VecDeque::new(),
             lingering: BinaryHeap::new(),
@@ -230,10 +233,9 @@ impl Link {
                 lane.opened(&opened, &self.route.broker_url);
             }
         }
-        for ack in rest.acks {
-            if let Some(lane) = self.lane(ack.producer) {
-                lane.acked(&ack);
-            }
+        let now = Instant::now();
+        for (lane, ack) in self.find(rest.acks, |state, ack| state.lanes.get(&ack.producer)) {
+            lane.acked(&ack, now);
         }
         for refusal in rest.refusals {
             let number = refusal.producer;
@@ -255,15 +257,11 @@ impl Link {
                 self.state.lock().queues.insert(queue.number(), queue);
             }
         }
-        for of_queue in deliveries {
-            if let Some(queue) = self.queue(of_queue.queue) {
-                queue.delivered(of_queue);
-            }
+        for (queue, of_queue) in self.find(deliveries, |state, it| state.queues.get(&it.queue)) {
+            queue.delivered(of_queue, now);
         }
-        for settled in rest.settled {
-            if let Some(queue) = self.queue(settled.queue) {
-                queue.settled(settled);
-            }
+        for (queue, settled) in self.find(rest.settled, |state, it| state.queues.get(&it.queue)) {
+            queue.settled(settled);
         }
         for left in rest.left {
             self.state.lock().queues.remove(&left.queue);
@@ -286,8 +284,15 @@ impl Link {
         self.state.lock().members.get(&number).cloned()
     }
 
-    fn queue(&self, number: u32) -> Option<Arc<Queue>> {
-        self.state.lock().queues.get(&number).cloned()
+    /// The answers whose addressee is still there, each with that one; the lock is taken once for all of them.
+    fn find<A, T>(
+        &self,
+        answers: Vec<A>,
+        whose: impl for<'a> Fn(&'a State, &A) -> Option<&'a Arc<T>>,
+    ) -> impl Iterator<Item = (Arc<T>, A)> {
+        let state = self.state.lock();
+        let found: Vec<_> = answers.iter().map(|answer| whose(&state, answer).cloned()).collect();
+        found.into_iter().zip(answers).filter_map(|(found, answer)| Some((found?, answer)))
     }
 
     fn forget_producer(&self, number: u32) -> Option<Arc<Lane>> {
@@ -353,15 +358,15 @@ impl Stream for Outbox {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ClientFrame>> {
         let mut frame = ClientFrame::default();
-        let mut budget = Budget::of_frame();
+        let (mut budget, now) = (Budget::of_frame(), Instant::now());
         while !budget.is_used_up() {
             match self.next(frame.is_empty(), context) {
                 Next::Gather(Speaker::Producer(lane)) => {
-                    if lane.collect(&self.link, &mut frame, &mut budget) {
+                    if lane.collect(&self.link, now, &mut frame, &mut budget) {
                         self.link.state.lock().ready.push_back(Speaker::Producer(lane));
                     }
                 }
-                Next::Gather(Speaker::Consumer(member)) => member.collect(&mut frame),
+                Next::Gather(Speaker::Consumer(member)) => member.collect(now, &mut frame),
                 Next::Send => break,
                 Next::End => return Poll::Ready(None),
                 Next::Wait(None) => return Poll::Pending,

@@ -50,7 +50,8 @@ pub fn frame(bytes: &[u8]) {
     if let Some((extras, _)) = extras::split(rest)
         && let Some(found) = Extras::decode(extras)
     {
-        let again = found.encode();
+        let mut again = bytes::BytesMut::new();
+        found.encode(&mut again);
         assert_eq!(extras::split(&again).map(|(it, _)| Extras::decode(it)), Some(Some(found)));
     }
 }

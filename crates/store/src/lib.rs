@@ -69,7 +69,7 @@ pub use shared::health::Failing;
 pub use ship::rebuild::{Rebuild, RebuildError};
 pub use ship::{Cut, Cutter, Share};
 pub use store::Store;
-pub use store::topic_log::append::Appends;
+pub use store::topic_log::append::{Appends, Wakeup};
 pub use store::topic_log::copy::TakeError;
 pub use store::topic_log::{Bounds, TopicLog};
 pub use topic::copied::Copied;

@@ -186,7 +186,9 @@ impl Cutter {
             let begun = (self.tip, self.at);
             let error = match self.cut((number, id), bytes_max, end) {
                 Ok(cut) => return Ok(Some(cut)),
-                Err(error) => TendError::io("ship what is in", &self.shared.path(self.at.0), &error),
+                Err(error) => {
+                    TendError::io("ship what is in", &self.shared.path(self.at.0), &error)
+                }
             };
             (self.tip, self.at) = begun;
             // A file that could not wait for the store may also go while it is read.

@@ -295,21 +295,18 @@ impl TopicState {
 
     /// The answer to a read if memory has it: at the tail, or within the cached batches.
     pub(crate) fn read_cached(&self, from: u64, limit: ReadLimit) -> Option<ReadBatch> {
-        let mut answer = ReadBatch::begin(from.max(self.start().min(self.committed_end)));
         if from >= self.committed_end {
             return Some(ReadBatch::begin(from));
         }
+        let mut answer = ReadBatch::begin(from.max(self.start()));
         let from = answer.next.0;
         let Some(first) = self.first_at(from) else {
             answer.next = Offset(self.committed_end);
             answer.start = answer.next;
             return Some(answer);
         };
-        if self.cached.front().is_none_or(|batch| first.max(from) < batch.first) {
-            return None;
-        }
-        let at =
-            self.cached.partition_point(|batch| batch.first + batch.batch.len() as u64 <= from);
+        let at = point_from_back(&self.cached, |batch| batch.first <= first.max(from));
+        let at = at.checked_sub(1)?;
         for batch in self.cached.range(at..) {
             if !answer.take(batch.first, &batch.batch, limit) {
                 break;
@@ -321,10 +318,10 @@ impl TopicState {
     /// Where what can be read from `from` on begins: at `from` or below it within a batch or an extent,
     /// or above it.
     fn first_at(&self, from: u64) -> Option<u64> {
-        let at = self.extents.partition_point(|extent| extent.end <= from);
+        let at = point_from_back(&self.extents, |extent| extent.end <= from);
         let extent = self.extents.get(at).map(|extent| extent.base);
         extent.or_else(|| {
-            let at = self.index.partition_point(|batch| batch.end() <= from);
+            let at = point_from_back(&self.index, |batch| batch.end() <= from);
             self.index.get(at).map(|batch| batch.first)
         })
     }
@@ -348,6 +345,15 @@ impl TopicState {
         });
         let Part { extent, index } = Part::of(wanted)?;
         Some(Stretch { extent, index: Some(index) })
+    }
+}
+
+/// As [`VecDeque::partition_point`], with a look at the end first: most readers are there, and with many topics each step
+/// of a search waits for memory.
+fn point_from_back<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) -> usize {
+    match items.iter().rev().take(4).position(&is_before) {
+        Some(behind) => items.len() - behind,
+        None => items.partition_point(is_before),
     }
 }
 

@@ -175,3 +175,25 @@ fn whoever_waits_until_all_is_done_finds_it_done() {
         assert_eq!(writer.join().expect("ends"), 3);
     });
 }
+
+#[test]
+fn what_is_pushed_quietly_is_worked_off_once_those_wake_who_were_told_to() {
+    try_orders(|| {
+        let queue = Arc::new(Queue::new(9, 9));
+        let callers: Vec<_> = (0..CALLERS)
+            .map(|caller| {
+                let queue = queue.clone();
+                thread::spawn(move || {
+                    if queue.push_quietly(caller, 1).expect("there is room") {
+                        queue.wake();
+                    }
+                })
+            })
+            .collect();
+        let mut done = 0;
+        while done < CALLERS {
+            done += queue.drain(1).expect("nobody closes it").len();
+        }
+        callers.into_iter().for_each(|caller| caller.join().expect("ends"));
+    });
+}

@@ -10,6 +10,7 @@
 
 use super::consumers::{Joined, Seat};
 use super::refusal::Refused;
+use crate::FastMap;
 use crate::peer::{Role, Serves};
 use crate::topic::{BatchFault, Ended, QueueReader, Terms};
 use crate::topics::Rest;
@@ -19,7 +20,6 @@ use danube_store::Appended;
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::{BrokerFrame, Delivered, Deliveries};
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::mem;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -55,10 +55,10 @@ struct State {
     /// Producers that are let go once everything of theirs is answered.
     closing: Vec<(u32, Arc<AtomicU32>)>,
     /// Where each open producer publishes to.
-    producers: HashMap<u32, TopicId>,
-    consumers: HashMap<u32, Consumer>,
+    producers: FastMap<u32, TopicId>,
+    consumers: FastMap<u32, Consumer>,
     turns: Turns,
-    queues: HashMap<u32, Queue>,
+    queues: FastMap<u32, Queue>,
     returns: Vec<Return>,
     last_queue: u32,
     waker: Option<Waker>,

@@ -8,6 +8,7 @@
 
 use super::outbox::{Outbox, PublishAnswer};
 use super::refusal::Refused;
+use crate::FastMap;
 use crate::context::Context;
 use crate::guard::Pass;
 use crate::schema::{self, Tagged, Wanted};
@@ -29,7 +30,7 @@ use danube_wire::record::Record;
 use danube_wire::record::native::{self, Checked, Wrapping};
 use danube_wire::stream::{Batch, EncodedMessages};
 use futures::FutureExt;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -52,29 +53,34 @@ pub(super) struct Producer {
     origin: Origin,
     /// Batches that are not answered.
     under_way: Arc<AtomicU32>,
-    /// Sequences refused for good, in order.
-    skipped: VecDeque<Range<u64>>,
+    skipped: Skipped,
 }
 
 impl Producer {
     pub(super) fn topic(&self) -> TopicId {
         self.topic.identity().id
     }
+}
 
+/// Sequences of a producer that were refused for good, in order.
+#[derive(Default)]
+struct Skipped(VecDeque<Range<u64>>);
+
+impl Skipped {
     /// The sequence number that the message before `first` had, if that was not refused for good.
     fn after(&self, first: u64) -> u64 {
-        let skipped = self.skipped.iter().rev().find(|skipped| skipped.end == first);
+        let skipped = self.0.iter().rev().find(|skipped| skipped.end == first);
         skipped.map_or(first, |skipped| skipped.start).saturating_sub(1)
     }
 
-    fn skip(&mut self, sequence: u64) {
-        match self.skipped.back_mut() {
+    fn add(&mut self, sequence: u64) {
+        match self.0.back_mut() {
             Some(last) if last.end == sequence => last.end += 1,
             Some(last) if last.contains(&sequence) => {}
             _ => {
-                self.skipped.push_back(sequence..sequence.saturating_add(1));
-                if self.skipped.len() > SKIPPED_MAX {
-                    self.skipped.pop_front();
+                self.0.push_back(sequence..sequence.saturating_add(1));
+                if self.0.len() > SKIPPED_MAX {
+                    self.0.pop_front();
                 }
             }
         }
@@ -85,13 +91,13 @@ impl Producer {
 pub(super) struct Producers {
     context: Arc<Context>,
     outbox: Arc<Outbox>,
-    open: HashMap<u32, Producer>,
+    open: FastMap<u32, Producer>,
 }
 
 impl Producers {
     pub(super) fn new(context: &Arc<Context>, outbox: &Arc<Outbox>) -> Producers {
         let (context, outbox) = (Arc::clone(context), Arc::clone(outbox));
-        Producers { context, outbox, open: HashMap::new() }
+        Producers { context, outbox, open: FastMap::default() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -145,23 +151,22 @@ impl Producers {
         let Some(producer) = self.open.get(&number) else { return };
         let Run { first_sequence, records, traced } = run;
         let Some(batch) = records.build() else { return };
-        let arrived = self.context.clock.elapsed();
         let memory = Arc::clone(&self.context.publish_memory);
         let bytes = u32::try_from(batch.byte_len()).unwrap_or(u32::MAX);
         let permit = wait(appends, memory.acquire_many_owned(bytes)).await;
+        // After the wait: the topic's rate limit goes by it.
+        let arrived = self.context.clock.elapsed();
         let Ok(permit) = permit else { return };
         let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
         let of = (number, first_sequence, count);
         let answer = PublishAnswer::owed(&self.outbox, &producer.under_way, of);
         let metrics = Arc::clone(producer.topic.metrics());
-        let traced = (!traced.is_empty()).then(|| Traced {
-            context: Arc::clone(&self.context),
-            topic: producer.topic.clone(),
-            messages: traced,
+        let traced = (!traced.is_empty()).then(|| {
+            let (context, topic) = (Arc::clone(&self.context), producer.topic.clone());
+            Box::new(Traced { context, topic, messages: traced })
         });
         let publish = PublishBatch {
             producer: producer.origin.producer,
-            producer_name: producer.name.clone(),
             batch,
             arrived,
             permit,
@@ -175,7 +180,7 @@ impl Producers {
                 answer.tell(result);
             }),
         };
-        if let Err(unsent) = producer.topic.publish_batch(publish, appends).await {
+        if let Err(unsent) = producer.topic.publish_batch(&producer.name, publish, appends).await {
             let name = &producer.topic.identity().name;
             let moved = format!("topic `{name}` was unloaded; open the producer again");
             self.open.remove(&number);
@@ -234,7 +239,7 @@ impl Run {
     fn new(producer: &Producer, first_sequence: u64, left: (usize, usize)) -> Run {
         let (count, bytes) = left;
         let bytes = bytes + count * producer.wrapping.record_len_max(0);
-        let after = producer.after(first_sequence);
+        let after = producer.skipped.after(first_sequence);
         let origin = Origin { after, first_sequence, ..producer.origin };
         Run {
             first_sequence,
@@ -274,12 +279,12 @@ fn lay_out(
     first_sequence: u64,
     messages: &EncodedMessages,
 ) -> (Vec<Run>, Vec<(u64, Fault)>) {
-    let topic = producer.topic.clone();
+    let topic = &producer.topic;
     let (bytes, count) = (messages.bytes(), messages.count() as usize);
     // What holds for all of them is asked once.
     let rules = BatchRules {
         context,
-        handle: &topic,
+        handle: topic,
         len_max: topic.limit(Limit::MaxMessageSize),
         gate: topic.gate().as_it_is(),
     };
@@ -301,7 +306,7 @@ fn lay_out(
                 goes_on = true;
             }
             Err(fault) => {
-                producer.skip(sequence);
+                producer.skipped.add(sequence);
                 topic.metrics().refused(fault.kind, 1);
                 refused.push((sequence, fault));
                 goes_on = false;
@@ -401,7 +406,7 @@ pub(super) async fn open(
         name,
         origin: Origin { producer: id, epoch: opened.epoch, after: 0, first_sequence: 0 },
         under_way: Arc::default(),
-        skipped: VecDeque::new(),
+        skipped: Skipped::default(),
     };
     Ok((producer, answer))
 }

@@ -160,7 +160,7 @@ impl TopicActor {
         for subscription in self.dispatch.advance(now) {
             self.expire(subscription);
         }
-        self.dispatch.flush();
+        self.dispatch.flush(now);
         self.measure(now);
     }
 
@@ -186,7 +186,7 @@ impl TopicActor {
             Message::CreateProducer { name, mode, reply } => {
                 let _ = reply.send(self.attach_producer(now, name, mode));
             }
-            Message::Publish(batch) => self.on_publish(now, *batch),
+            Message::Publish(name, batch) => self.on_publish(now, &name, *batch),
             Message::OpenProducer { name, mode, reply } => {
                 match self.attach_producer(now, name, mode) {
                     Ok(id) => {
@@ -279,9 +279,9 @@ impl TopicActor {
         attached
     }
 
-    fn on_publish(&mut self, now: Tick, batch: PublishBatch) {
+    fn on_publish(&mut self, now: Tick, name: &ProducerName, batch: PublishBatch) {
         let count = batch.batch.len() as u64;
-        match self.shared.entrance.admit(now, batch.producer, &batch.producer_name, count) {
+        match self.shared.entrance.admit(now, batch.producer, name, count) {
             Ok(()) => self.dispatch.publish(batch),
             // It is closed only after this actor has ended.
             Err(Turned::Away) => {}

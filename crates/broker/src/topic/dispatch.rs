@@ -129,7 +129,7 @@ pub(super) trait Dispatch: Send {
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName>;
 
     /// Sends off what the turn collected.
-    fn flush(&mut self);
+    fn flush(&mut self, now: Tick);
 
     /// When [`Dispatch::advance`] has to be called next, if nothing else happens.
     fn next_deadline(&self) -> Option<Tick>;

@@ -175,7 +175,7 @@ mod tests {
             catalog.apply(&create).expect("created");
             let topic = catalog.topic(&name).expect("created");
             let held = resolve(&catalog, &name, limits);
-            let entrance = Entrance::new(&Arc::new(TopicIdentity::new(&name, topic, held)));
+            let entrance = Entrance::new(&Arc::new(TopicIdentity::new(&name, topic, held.into())));
             House { catalog, name, entrance }
         }
 

@@ -249,10 +249,10 @@ impl TopicHandle {
     /// Puts a message into the mailbox of whoever serves the topic.
     async fn send(&self, message: Message) -> Result<(), Fault> {
         let mut sent = self.0.mailbox.send(message).await;
-        let mut last = self.clone();
+        let mut last: Option<TopicHandle> = None;
         while let Err(SendError(unsent)) = sent {
-            last = last.next().await?;
-            sent = last.0.mailbox.send(unsent).await;
+            let next = Box::pin(last.as_ref().unwrap_or(self).next()).await?;
+            sent = last.insert(next).0.mailbox.send(unsent).await;
         }
         Ok(())
     }
@@ -374,7 +374,7 @@ impl TopicHandle {
         topic: &catalog::Topic,
     ) {
         let settings = schemas.settings(catalog, name, topic);
-        self.0.topic.settings.store(Arc::new(settings));
+        self.0.topic.settings.store(settings);
         self.0.gate.set(schemas, catalog, topic);
         // One that has just ended reads the catalog when it is loaded again.
         let _ = self.0.mailbox.send(Message::CatalogChanged).await;

@@ -35,7 +35,6 @@ pub(crate) enum AccessMode {
 /// Messages of one producer on their way to the log.
 pub(crate) struct PublishBatch {
     pub(crate) producer: ProducerId,
-    pub(crate) producer_name: ProducerName,
     /// Its records, which say who numbered them, if anybody did.
     pub(crate) batch: RecordBatch,
     /// When it arrived, on the broker's clock.
@@ -116,7 +115,7 @@ pub(crate) enum Message {
         reply: Reply<ProducerId>,
     },
     /// Publish to a topic that has no log.
-    Publish(Box<PublishBatch>),
+    Publish(ProducerName, Box<PublishBatch>),
     /// Attach a producer that numbers its messages, and fence its earlier streams.
     OpenProducer {
         name: ProducerName,

@@ -47,6 +47,7 @@ use danube_catalog as catalog;
 use danube_catalog::settings::{Limit, TopicSettings};
 use danube_core::intent::Persistence;
 use danube_core::{Delivery, Epoch, Fault, SubscriptionName, TopicId, TopicName, WalSyncMode};
+use std::sync::Arc;
 use tokio_util::task::TaskTracker;
 
 /// What every part of a loaded topic knows of it.
@@ -64,13 +65,17 @@ pub(crate) struct TopicIdentity {
 }
 
 impl TopicIdentity {
-    fn new(name: &TopicName, topic: &catalog::Topic, settings: TopicSettings) -> TopicIdentity {
+    fn new(
+        name: &TopicName,
+        topic: &catalog::Topic,
+        settings: Arc<TopicSettings>,
+    ) -> TopicIdentity {
         TopicIdentity {
             name: name.clone(),
             id: topic.id,
             epoch: topic.epoch,
             delivery: topic.delivery,
-            settings: ArcSwap::from_pointee(settings),
+            settings: ArcSwap::new(settings),
             writes: TaskTracker::new(),
         }
     }

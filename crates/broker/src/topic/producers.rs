@@ -5,9 +5,9 @@
 //! was here before the last restart.
 
 use super::message::AccessMode;
+use crate::FastMap;
 use danube_core::name::ProducerName;
 use danube_core::{Fault, ProducerId, Tick, TopicId};
-use std::collections::HashMap;
 
 /// How long a producer may be silent before it counts as gone, and another may take the place of an
 /// exclusive one: three periods of the official clients' health check.
@@ -30,14 +30,14 @@ struct Producer {
 /// The producers of one topic.
 pub(super) struct Producers {
     topic: TopicId,
-    known: HashMap<ProducerId, Producer>,
+    known: FastMap<ProducerId, Producer>,
     /// Most at a time; 0 means unlimited.
     limit: u32,
 }
 
 impl Producers {
     pub(super) fn new(topic: TopicId, limit: u32) -> Producers {
-        Producers { topic, known: HashMap::new(), limit }
+        Producers { topic, known: FastMap::default(), limit }
     }
 
     /// From now on at most `limit` at a time; those who are here stay.

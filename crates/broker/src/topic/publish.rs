@@ -9,6 +9,7 @@
 use super::entrance::Turned;
 use super::message::{BatchFault, Message, PublishBatch};
 use super::{TopicHandle, TopicIdentity};
+use crate::clock::Clock;
 use crate::node::Node;
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::ProgressRecord;
@@ -48,13 +49,14 @@ impl TopicHandle {
             // A producer that went away does not want the answer.
             let _ = reply.send(result.map(|appended| appended.first).map_err(Fault::from));
         });
-        let publish = PublishBatch { producer, producer_name, batch, arrived, permit, done };
+        let publish = PublishBatch { producer, batch, arrived, permit, done };
         let sent = async {
-            let mut sent = self.publish_batch(publish, &mut Appends::default()).await;
+            let mut sent =
+                self.publish_batch(&producer_name, publish, &mut Appends::default()).await;
             let mut last = self.clone();
             while let Err(unsent) = sent {
                 last = last.next().await?;
-                sent = last.publish_batch(*unsent, &mut Appends::default()).await;
+                sent = last.publish_batch(&producer_name, *unsent, &mut Appends::default()).await;
             }
             Ok(())
         };
@@ -69,17 +71,18 @@ impl TopicHandle {
     /// it was opened with.
     pub(crate) async fn publish_batch(
         &self,
+        producer: &ProducerName,
         batch: PublishBatch,
         appends: &mut Appends,
     ) -> Result<(), Box<PublishBatch>> {
         if let Some(log) = &self.0.log {
-            return self.append(log, batch, appends);
+            return self.append(log, producer, batch, appends);
         }
         // The others must not wait for room in this mailbox.
         appends.send();
-        let sent = self.0.mailbox.send(Message::Publish(Box::new(batch))).await;
+        let sent = self.0.mailbox.send(Message::Publish(producer.clone(), Box::new(batch))).await;
         sent.map_err(|refused| match refused.0 {
-            Message::Publish(batch) => batch,
+            Message::Publish(_, batch) => batch,
             _ => unreachable!("it comes back as it was sent"),
         })
     }
@@ -159,11 +162,12 @@ impl TopicHandle {
     fn append(
         &self,
         log: &TopicLog,
+        producer: &ProducerName,
         batch: PublishBatch,
         appends: &mut Appends,
     ) -> Result<(), Box<PublishBatch>> {
         let shared = Arc::clone(&self.0);
-        let (now, count) = (shared.home.clock.now(), batch.batch.len() as u64);
+        let (now, count) = (Clock::tick(batch.arrived), batch.batch.len() as u64);
         // Before the entrance lets it pass: who closes that waits for all that passed.
         let write = shared.topic.writes.token();
         let level = shared.topic.persistence();
@@ -176,7 +180,7 @@ impl TopicHandle {
             (batch.done)(Err(BatchFault::Fault(why)));
             return Ok(());
         }
-        match shared.entrance.admit(now, batch.producer, &batch.producer_name, count) {
+        match shared.entrance.admit(now, batch.producer, producer, count) {
             Ok(()) => {}
             Err(Turned::Away) => return Err(Box::new(batch)),
             Err(Turned::Down(fault)) => {

@@ -168,21 +168,18 @@ impl Crew {
         self.changed.notify_one();
     }
 
-    /// Something has to be done at `at`.
-    fn wake_at(&self, at: Instant) {
-        if at < self.state.lock().wakes_at {
-            self.changed.notify_one();
-        }
-    }
-
     /// Takes in what a topic has for the consumer.
     pub(super) fn receive(&self, chunk: Chunk) {
         let extend_at = chunk.extend_at();
-        if !self.state.lock().is_closing {
+        let state = self.state.lock();
+        let (is_closing, is_sooner) =
+            (state.is_closing, extend_at.is_some_and(|at| at < state.wakes_at));
+        drop(state);
+        if !is_closing {
             self.inbox.push(chunk);
         }
-        if let Some(at) = extend_at {
-            self.wake_at(at);
+        if is_sooner {
+            self.changed.notify_one();
         }
     }
 

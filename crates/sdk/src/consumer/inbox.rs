@@ -9,6 +9,7 @@ use crate::error::Error;
 use danube_wire::proto::stream::Extension;
 use danube_wire::stream::{Delivered, Deliveries};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -27,7 +28,7 @@ struct State {
     errors: VecDeque<Error>,
     /// Topics that something may still come from.
     live: usize,
-    wakers: Vec<Waker>,
+    wakers: SmallVec<[Waker; 1]>,
 }
 
 /// Deliveries that came together.
@@ -65,10 +66,10 @@ impl Room {
 }
 
 impl Chunk {
-    pub(super) fn new(queue: Arc<Queue>, deliveries: Deliveries) -> Chunk {
+    pub(super) fn new(queue: Arc<Queue>, deliveries: Deliveries, now: Instant) -> Chunk {
         let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
         let lease = Duration::from_millis(lease_ms);
-        let extend_at = Instant::now() + lease / EXTENDED_AFTER;
+        let extend_at = now + lease / EXTENDED_AFTER;
         let (deliveries, taken) = (messages.into(), Room::default());
         Chunk { queue, epoch, lease, extend_at, deliveries, taken }
     }

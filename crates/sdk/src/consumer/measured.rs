@@ -13,7 +13,7 @@ use danube_wire::record::Record;
 use danube_wire::stream::{ClientFrame, Delivered, Deliveries, EncodedMessages, Message};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// One topic's queue, and what a connection gives it.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl Receiving {
         let member = link.add_consumer(|number| Member::new(number, &link, &crew));
         let member = member.expect("the session goes on");
         let queue = member.joined(Joined { queue: 1, ..Joined::default() }).expect("a topic's");
-        member.collect(&mut ClientFrame::default());
+        member.collect(Instant::now(), &mut ClientFrame::default());
         Receiving { crew, member, queue, received, offset: 0 }
     }
 
@@ -55,7 +55,10 @@ impl Receiving {
             Delivered { offset: Offset(offset), attempt: 1, record }
         });
         let messages = messages.collect();
-        self.queue.delivered(Deliveries { queue: 1, epoch: 1, lease_ms: 30_000, messages });
+        self.queue.delivered(
+            Deliveries { queue: 1, epoch: 1, lease_ms: 30_000, messages },
+            Instant::now(),
+        );
         self.offset += u64::from(self.received.count());
 
         let mut context = Context::from_waker(Waker::noop());
@@ -66,7 +69,7 @@ impl Receiving {
             drop(message.queue.ack(Ranges::one(message.range())));
         }
         let mut frame = ClientFrame::default();
-        self.member.collect(&mut frame);
+        self.member.collect(Instant::now(), &mut frame);
         let [settle] = &frame.rest.settles[..] else { panic!("acks are to be sent") };
         assert_eq!(settle.acks.len(), 1, "one range");
         self.queue.settled(Settled { queue: 1, id: settle.id, ..Settled::default() });

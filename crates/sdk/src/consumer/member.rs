@@ -13,14 +13,14 @@ use super::inbox::{Chunk, Room};
 use super::ranges::{Range, Ranges};
 use super::settle::{Answer, Answering, Outcome, Ticket};
 use crate::error::Trouble;
-use crate::link::Link;
+use crate::link::{ByNumber, Link};
 use crate::message::millis;
 use danube_wire::proto::stream::{
     CloseConsumer, Credit, Extension, Join, Joined, Left, Nack, Settle, Settled,
 };
 use danube_wire::stream::{ClientFrame, Deliveries};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ struct Outgoing {
     /// Topics that the broker is yet to be asked for.
     joins: Vec<String>,
     room: Room,
-    queues: HashMap<u32, Sheet>,
+    queues: ByNumber<Sheet>,
     /// Queues with something to settle that may be sent, each once.
     waiting: Vec<u32>,
     /// Until when that may wait for more; `None` once it may not.
@@ -66,12 +66,13 @@ struct Sheet {
     answer: Option<Arc<Answer>>,
     /// It is among those that wait to be sent.
     is_waiting: bool,
-    /// Settlements that are not answered, by id.
-    unanswered: BTreeMap<u64, Unanswered>,
+    /// Settlements that are not answered, the oldest first.
+    unanswered: SmallVec<[Unanswered; UNANSWERED_MAX]>,
 }
 
 #[derive(Debug)]
 struct Unanswered {
+    id: u64,
     answer: Arc<Answer>,
     deadline: Instant,
 }
@@ -120,7 +121,7 @@ impl Outgoing {
 
 impl Sheet {
     fn into_answers(self) -> impl Iterator<Item = Arc<Answer>> {
-        self.unanswered.into_values().map(|first| first.answer).chain(self.answer)
+        self.unanswered.into_iter().map(|first| first.answer).chain(self.answer)
     }
 }
 
@@ -198,7 +199,7 @@ impl Member {
     /// When the first settlement that is not answered should have been.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let outgoing = self.outgoing.lock();
-        let firsts = outgoing.queues.values().filter_map(|sheet| sheet.unanswered.values().next());
+        let firsts = outgoing.queues.values().filter_map(|sheet| sheet.unanswered.first());
         firsts.map(|first| first.deadline).min()
     }
 
@@ -208,7 +209,7 @@ impl Member {
     }
 
     /// Adds to `frame` what it has to send.
-    pub(crate) fn collect(&self, frame: &mut ClientFrame) {
+    pub(crate) fn collect(&self, now: Instant, frame: &mut ClientFrame) {
         let mut outgoing = self.outgoing.lock();
         let outgoing = &mut *outgoing;
         outgoing.is_marked = false;
@@ -229,20 +230,19 @@ impl Member {
             rest.credits.push(Credit { consumer, messages, bytes });
         }
         let closes = outgoing.close == Close::Wanted;
-        let deadline = Instant::now() + self.crew.timeout();
+        let deadline = now + self.crew.timeout();
         // What is sent anyway takes along what lingers.
         (outgoing.lingers, outgoing.acked) = (None, 0);
-        let waiting = match closes {
-            true => outgoing.queues.keys().copied().collect(),
-            false => std::mem::take(&mut outgoing.waiting),
-        };
-        for queue in waiting {
+        if closes {
+            outgoing.waiting = outgoing.queues.keys().copied().collect();
+        }
+        for queue in outgoing.waiting.drain(..) {
             let Some(sheet) = outgoing.queues.get_mut(&queue) else { continue };
             sheet.is_waiting = false;
             let Some(answer) = sheet.answer.take() else { continue };
             outgoing.last_id += 1;
             let id = outgoing.last_id;
-            sheet.unanswered.insert(id, Unanswered { answer, deadline });
+            sheet.unanswered.push(Unanswered { id, answer, deadline });
             rest.settles.push(Settle {
                 queue,
                 id,
@@ -321,11 +321,11 @@ impl Queue {
         self.member.crew.is_worth_telling(room)
     }
 
-    pub(crate) fn delivered(self: &Arc<Queue>, deliveries: Deliveries) {
+    pub(crate) fn delivered(self: &Arc<Queue>, deliveries: Deliveries, now: Instant) {
         let crew = &self.member.crew;
         match crew.leases() {
             Some(leases) => leases.delivered(self, deliveries),
-            None => crew.receive(Chunk::new(Arc::clone(self), deliveries)),
+            None => crew.receive(Chunk::new(Arc::clone(self), deliveries, now)),
         }
     }
 
@@ -341,7 +341,8 @@ impl Queue {
         }
         let answered = self.member.change(|outgoing| {
             let sheet = outgoing.queues.get_mut(&self.number)?;
-            let answered = sheet.unanswered.remove(&settled.id);
+            let at = sheet.unanswered.iter().position(|it| it.id == settled.id);
+            let answered = at.map(|at| sheet.unanswered.remove(at));
             outgoing.wait(self.number);
             answered
         });

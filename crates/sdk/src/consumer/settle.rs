@@ -7,6 +7,7 @@ use super::ranges::{Ranges, first_common};
 use crate::error::Error;
 use danube_wire::proto::stream::Settled;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -33,7 +34,7 @@ pub(super) struct Answer {
 #[derive(Debug, Default)]
 struct Waiting {
     outcome: Option<Outcome>,
-    wakers: Vec<Waker>,
+    wakers: SmallVec<[Waker; 1]>,
     /// Somebody awaits it, and the member knows.
     is_awaited: bool,
 }

@@ -5,13 +5,15 @@
 use super::receipt::{BatchState, Outcome};
 use crate::error::Error;
 use danube_wire::stream::EncodedMessages;
+use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// Encoded bytes of messages that one frame gathers; a larger batch goes alone. The broker begins with a frame only once it has all
 /// of it: where one holds all that an application has in flight, client, broker and disk work by turns instead of together.
-const FRAME_LEN_MAX: usize = 64 * 1024;
+/// It is a little less than the 64 KiB that TLS writes, and a broker reads, with one call of the system.
+const FRAME_LEN_MAX: usize = 60 * 1024;
 
 /// How much more goes into a frame.
 #[derive(Debug)]
@@ -39,6 +41,9 @@ pub(super) struct Resolution {
     pub(super) messages: Range<u32>,
     pub(super) outcome: Outcome,
 }
+
+/// Nearly always an answer is about one batch.
+pub(super) type Resolutions = SmallVec<[Resolution; 1]>;
 
 impl Resolution {
     /// Tells it.
@@ -103,7 +108,7 @@ impl Pending {
         &mut self,
         sequences: Range<u64>,
         outcome: &impl Fn(u64) -> Outcome,
-        resolved: &mut Vec<Resolution>,
+        resolved: &mut Resolutions,
     ) {
         let index = |sequence: u64| {
             let within = sequence.saturating_sub(self.first_sequence);
@@ -131,7 +136,7 @@ impl Pending {
     }
 
     /// Fails whatever is not answered.
-    pub(super) fn give_up(&mut self, error: &Error, resolved: &mut Vec<Resolution>) {
+    pub(super) fn give_up(&mut self, error: &Error, resolved: &mut Resolutions) {
         let all = self.first_sequence..self.end_sequence();
         self.answer(all, &|_| Outcome::Failed(error.clone()), resolved);
     }

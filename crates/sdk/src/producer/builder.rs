@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 /// Messages of a batch when nobody says.
 const BATCH_MESSAGES_DEFAULT: u32 = 1_000;
 /// Encoded bytes of a batch when nobody says.
-const BATCH_BYTES_DEFAULT: usize = 64 * 1024;
+const BATCH_BYTES_DEFAULT: usize = 60 * 1024;
 /// Encoded bytes of a batch at the most; one message may be larger.
 const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Messages of a batch at the most.
@@ -150,7 +150,7 @@ impl ProducerBuilder {
         self
     }
 
-    /// A batch is full with this many encoded bytes (up to 2 MiB; default 64 KiB).
+    /// A batch is full with this many encoded bytes (up to 2 MiB; default 60 KiB).
     pub fn batch_bytes(mut self, len_max: usize) -> ProducerBuilder {
         self.limits.batch_bytes_max = len_max.clamp(1, BATCH_BYTES_MAX);
         self

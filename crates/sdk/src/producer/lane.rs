@@ -197,18 +197,15 @@ impl Lane {
         add: impl FnOnce(&mut Queue, &mut dyn FnMut() -> Instant) -> T,
     ) -> T {
         let mut inner = self.inner.lock();
-        let mut is_first = false;
-        let added = add(&mut inner.queue, &mut || {
-            is_first = true;
-            Instant::now()
-        });
+        let mut begun = None;
+        let added = add(&mut inner.queue, &mut || *begun.insert(Instant::now()));
         let link = match inner.is_marked {
             true => None,
-            false => inner.mark(Instant::now()),
+            false => inner.mark(begun.unwrap_or_else(Instant::now)),
         };
         let lingers = inner.queue.lingers();
         drop(inner);
-        if is_first && lingers {
+        if begun.is_some() && lingers {
             self.sooner.notify_one();
         }
         if let Some(link) = link {
@@ -246,12 +243,14 @@ impl Lane {
     pub(crate) fn collect(
         &self,
         over: &Link,
+        now: Instant,
         frame: &mut ClientFrame,
         budget: &mut Budget,
     ) -> bool {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
-        let now = Instant::now();
+        // `now` is when the frame was begun: it may be before the moment for which the lane was marked.
+        let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
         match &mut inner.session {
             Session::Opening { link, number, is_sent } if std::ptr::eq(&**link, over) => {
                 if !std::mem::replace(is_sent, true) {
@@ -283,8 +282,8 @@ impl Lane {
         self.changed.notify_one();
     }
 
-    pub(crate) fn acked(self: &Arc<Lane>, ack: &PublishAck) {
-        self.step(|inner| inner.queue.acked(ack));
+    pub(crate) fn acked(self: &Arc<Lane>, ack: &PublishAck, now: Instant) {
+        self.step_at(now, |inner| inner.queue.acked(ack));
     }
 
     /// Returns whether the producer's number on the link is free again.
@@ -330,10 +329,15 @@ impl Lane {
 
     /// Changes something, then tells whoever waits for what came of it.
     fn step(self: &Arc<Lane>, change: impl FnOnce(&mut Inner)) {
+        self.step_at(Instant::now(), change);
+    }
+
+    fn step_at(self: &Arc<Lane>, now: Instant, change: impl FnOnce(&mut Inner)) {
         let mut inner = self.inner.lock();
         change(&mut inner);
         let resolutions = inner.queue.resolutions();
-        let link = inner.mark(Instant::now());
+        let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
+        let link = inner.mark(now);
         let is_awaited = inner.waiting > 0;
         drop(inner);
         resolutions.into_iter().for_each(|resolution| resolution.tell());

@@ -15,7 +15,7 @@
 
 mod answers;
 
-use super::batch::{Budget, Pending, Resolution};
+use super::batch::{Budget, Pending, Resolutions};
 use super::receipt::{BatchState, Receipt};
 use crate::error::{Error, Trouble};
 use crate::message::Place;
@@ -52,13 +52,13 @@ struct Window {
 }
 
 /// The batch that messages are added to.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Open {
     buffer: BytesMut,
     count: u32,
     state: Arc<BatchState>,
     /// When its first message came.
-    since: Option<Instant>,
+    since: Instant,
 }
 
 /// After a refusal: nothing until `until`, then one batch alone until it is answered, so that
@@ -98,7 +98,10 @@ pub(super) struct Queue {
     place: Arc<Place>,
     schema: Option<(u64, u32)>,
     warning: Option<String>,
-    open: Open,
+    /// Made by its first message, so that a producer holds no memory while it is silent.
+    open: Option<Open>,
+    /// Bytes of the last batch: the next one is likely to be as large.
+    last_len: usize,
     batches: VecDeque<Pending>,
     /// How many of `batches`, from the front, are sent.
     under_way: usize,
@@ -112,7 +115,7 @@ pub(super) struct Queue {
     /// Why the broker last asked to send again, as long as it has stored nothing since.
     refusal: Option<String>,
     over: Option<Error>,
-    resolved: Vec<Resolution>,
+    resolved: Resolutions,
 }
 
 impl Queue {
@@ -125,7 +128,8 @@ impl Queue {
             place: Arc::new(place),
             schema: None,
             warning: None,
-            open: Open::default(),
+            open: None,
+            last_len: 0,
             batches: VecDeque::new(),
             under_way: 0,
             under_way_bytes: 0,
@@ -135,12 +139,12 @@ impl Queue {
             hold: None,
             refusal: None,
             over: None,
-            resolved: Vec::new(),
+            resolved: Resolutions::new(),
         }
     }
 
     /// What was resolved since the last call; to be told without a lock on the queue.
-    pub(super) fn resolutions(&mut self) -> Vec<Resolution> {
+    pub(super) fn resolutions(&mut self) -> Resolutions {
         std::mem::take(&mut self.resolved)
     }
 
@@ -159,9 +163,14 @@ impl Queue {
         !self.limits.linger.is_zero()
     }
 
+    /// Whether it depends on the time what may be sent.
+    pub(super) fn waits_for_time(&self) -> bool {
+        self.lingers() || self.hold.is_some()
+    }
+
     /// Whether nothing waits and nothing is under way.
     pub(super) fn is_empty(&self) -> bool {
-        self.batches.is_empty() && self.open.count == 0
+        self.batches.is_empty() && self.open.is_none()
     }
 
     /// Adds `message`; `None` when there is no room for it now.
@@ -189,16 +198,17 @@ impl Queue {
         if self.bytes > 0 && self.bytes + len > self.window.bytes {
             return Ok(None);
         }
-        let before = self.open.buffer.len();
-        if self.open.count == 0 {
-            self.open.since = Some(now());
-        }
-        EncodedMessages::put(&mut self.open.buffer, &message);
-        self.bytes += (self.open.buffer.len() - before) as u64;
-        let receipt = Receipt::new(Arc::clone(&self.open.state), self.open.count);
-        self.open.count += 1;
-        if self.open.count >= self.limits.batch_messages_max
-            || self.open.buffer.len() >= self.limits.batch_bytes_max
+        let open = self.open.get_or_insert_with(|| {
+            let buffer = BytesMut::with_capacity(self.last_len);
+            Open { buffer, count: 0, state: Arc::default(), since: now() }
+        });
+        let before = open.buffer.len();
+        EncodedMessages::put(&mut open.buffer, &message);
+        self.bytes += (open.buffer.len() - before) as u64;
+        let receipt = Receipt::new(Arc::clone(&open.state), open.count);
+        open.count += 1;
+        if open.count >= self.limits.batch_messages_max
+            || open.buffer.len() >= self.limits.batch_bytes_max
         {
             self.seal();
         }
@@ -207,20 +217,16 @@ impl Queue {
 
     /// The states of all batches that are not answered; what waits is sent without lingering.
     pub(super) fn flush(&mut self) -> Vec<Arc<BatchState>> {
-        if self.open.count > 0 {
-            self.seal();
-        }
+        self.seal();
         self.batches.iter().map(|batch| Arc::clone(&batch.state)).collect()
     }
 
     fn seal(&mut self) {
-        let open = std::mem::take(&mut self.open);
-        open.state.sealed(open.count);
-        // The next batch is likely to be as large.
-        self.open.buffer.reserve(open.buffer.len().min(self.limits.batch_bytes_max));
-        let messages = EncodedMessages::new(open.buffer.freeze(), open.count);
-        let since = open.since.expect("set by the first message");
-        self.batches.push_back(Pending::new(open.state, messages, since + self.limits.timeout));
+        let Some(Open { buffer, count, state, since }) = self.open.take() else { return };
+        state.sealed(count);
+        self.last_len = buffer.len().min(self.limits.batch_bytes_max);
+        let messages = EncodedMessages::new(buffer.freeze(), count);
+        self.batches.push_back(Pending::new(state, messages, since + self.limits.timeout));
     }
 
     /// Takes what may be sent now, as batches of `producer`, until `budget` is used up. Returns
@@ -265,18 +271,17 @@ impl Queue {
         if !self.is_attached || held {
             return false;
         }
-        let len = match self.batches.get(self.under_way) {
-            Some(batch) => batch.len(),
-            None if self.open_is_ready(now) => self.open.buffer.len() as u64,
-            None => return false,
+        let len = match (self.batches.get(self.under_way), &self.open) {
+            (Some(batch), _) => batch.len(),
+            (None, Some(open)) if self.is_ready(open, now) => open.buffer.len() as u64,
+            (None, _) => return false,
         };
         let fits = self.under_way_bytes + len <= self.window.bytes;
         self.under_way == 0 || (self.under_way < self.window.batches && fits)
     }
 
-    fn open_is_ready(&self, now: Instant) -> bool {
-        let Some(since) = self.open.since else { return false };
-        let lingered = self.limits.linger.is_zero() || now >= since + self.limits.linger;
+    fn is_ready(&self, open: &Open, now: Instant) -> bool {
+        let lingered = self.limits.linger.is_zero() || now >= open.since + self.limits.linger;
         lingered && self.under_way < SMALL_BATCHES_UNDER_WAY_MAX
     }
 
@@ -284,8 +289,8 @@ impl Queue {
     /// message.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let oldest = self.batches.front().map(|batch| batch.deadline);
-        let open = self.open.since.map(|since| since + self.limits.timeout);
-        let linger = self.open.since.map(|since| since + self.limits.linger);
+        let open = self.open.as_ref().map(|open| open.since + self.limits.timeout);
+        let linger = self.open.as_ref().map(|open| open.since + self.limits.linger);
         let hold = self.hold.as_ref().filter(|hold| hold.probe.is_none()).map(|hold| hold.until);
         [oldest, open, linger, hold].into_iter().flatten().filter(|at| *at > now).min()
     }
@@ -351,7 +356,7 @@ impl Queue {
         let why = why.unwrap_or_default();
         let doing = format!("a message of {}, which may be stored or not{why}", self.who);
         let error = Error::Timeout { doing, after: self.limits.timeout };
-        if self.open.since.is_some_and(|since| now >= since + self.limits.timeout) {
+        if self.open.as_ref().is_some_and(|open| now >= open.since + self.limits.timeout) {
             self.seal();
         }
         let mut leaves_a_gap = false;
@@ -374,9 +379,7 @@ impl Queue {
 
     /// Nothing will be sent any more: everything fails, and so does what comes.
     pub(super) fn fail(&mut self, error: Error) {
-        if self.open.count > 0 {
-            self.seal();
-        }
+        self.seal();
         self.is_attached = false;
         while !self.batches.is_empty() {
             let mut batch = self.remove(0);

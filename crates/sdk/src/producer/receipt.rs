@@ -5,6 +5,7 @@
 use crate::error::Error;
 use crate::message::{MessageId, Place};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::ops::Range;
@@ -33,7 +34,7 @@ struct Known {
     known: u32,
     /// How many messages there are, once the batch is full.
     count: Option<u32>,
-    wakers: Vec<Waker>,
+    wakers: SmallVec<[Waker; 1]>,
 }
 
 impl Known {

@@ -59,13 +59,12 @@ impl RecordBatchBuilder {
 
     /// As [`with_capacity`](Self::with_capacity), with `extras` before the records.
     pub(crate) fn begin(extras: &Extras, records: usize, bytes: usize) -> RecordBatchBuilder {
-        let front = extras.encode();
-        let len = front.len() + bytes + records * RECORD_LEN_BYTES;
-        let mut payload = BytesMut::with_capacity(len);
-        payload.put_slice(&front);
+        let mut payload =
+            BytesMut::with_capacity(Extras::ORIGIN_LEN + bytes + records * RECORD_LEN_BYTES);
+        extras.encode(&mut payload);
         RecordBatchBuilder {
+            front: payload.len(),
             payload,
-            front: front.len(),
             starts: Vec::with_capacity(records.saturating_sub(1)),
             count: 0,
             origin: extras.origin,

@@ -9,6 +9,7 @@
 
 use crate::format::input::Input;
 use crate::format::step;
+use bytes::{BufMut, BytesMut};
 use danube_core::delivery::progress::ProgressRecord;
 use danube_core::sequence::Origin;
 use danube_core::{ProducerId, TopicId};
@@ -39,29 +40,32 @@ pub(crate) struct Extras {
 }
 
 impl Extras {
-    /// Bytes of all of it with their length before them; none if there is nothing.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// Bytes that an origin alone takes, with the length before it.
+    pub(crate) const ORIGIN_LEN: usize = LEN_BYTES + 1 + 3 * size_of::<u64>();
+
+    /// Appends all of it with its length before it; nothing if there is nothing.
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
         if *self == Extras::default() {
-            return Vec::new();
+            return;
         }
-        let mut out = Vec::with_capacity(LEN_BYTES + 1 + 3 * size_of::<u64>());
-        out.extend([0; LEN_BYTES]);
+        let begin = out.len();
+        out.put_u32_le(0);
         if let Some(Origin { producer, epoch, first_sequence, .. }) = self.origin {
-            out.push(ORIGIN);
-            let numbers = [producer.0, epoch.into(), first_sequence];
-            numbers.iter().for_each(|number| out.extend(number.to_le_bytes()));
+            out.put_u8(ORIGIN);
+            [producer.0, epoch.into(), first_sequence]
+                .into_iter()
+                .for_each(|it| out.put_u64_le(it));
         }
         for Also { topic, epoch, records } in &self.also {
             let payload = step::encode(records);
-            out.push(PROGRESS);
+            out.put_u8(PROGRESS);
             // A frame's limit keeps count and length far below 2^32.
             let (count, len) = (records.len() as u32, payload.len() as u32);
-            out.extend([topic.0, *epoch, count, len].map(u32::to_le_bytes).concat());
-            out.extend(payload);
+            [topic.0, *epoch, count, len].into_iter().for_each(|it| out.put_u32_le(it));
+            out.put_slice(&payload);
         }
-        let len = (out.len() - LEN_BYTES) as u32;
-        out[..LEN_BYTES].copy_from_slice(&len.to_le_bytes());
-        out
+        let len = (out.len() - begin - LEN_BYTES) as u32;
+        out[begin..begin + LEN_BYTES].copy_from_slice(&len.to_le_bytes());
     }
 
     /// Reads what `encode` wrote, without the length; `None` for anything else.
@@ -131,7 +135,8 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_encoded_decodes_to_the_same_and_the_messages_follow(extras in extras()) {
-            let mut payload = extras.encode();
+            let mut payload = BytesMut::new();
+            extras.encode(&mut payload);
             if extras == Extras::default() {
                 prop_assert!(payload.is_empty());
                 return Ok(());

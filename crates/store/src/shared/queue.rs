@@ -7,6 +7,9 @@ use crate::sync::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+/// Items for which room is kept while there are none: what one frame of a client brings.
+const ITEMS_KEEP: usize = 512;
+
 /// Why an item was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refused {
@@ -52,6 +55,19 @@ impl<T> Queue<T> {
         self.add_within_bounds(&mut state, item, bytes)?;
         self.ready.notify_one();
         Ok(())
+    }
+
+    /// As [`push`](Self::push), but wakes nobody. Answers whether the caller has to [`wake`](Self::wake): whoever works the
+    /// queue off sleeps, and nobody was first.
+    pub(crate) fn push_quietly(&self, item: T, bytes: usize) -> Result<bool, (Refused, T)> {
+        let mut state = self.state.lock();
+        self.add_within_bounds(&mut state, item, bytes)?;
+        Ok(state.idle && state.items.len() == 1)
+    }
+
+    /// Has what was pushed quietly worked off.
+    pub(crate) fn wake(&self) {
+        self.ready.notify_one();
     }
 
     /// Adds items with their bytes, all at once for whoever works them off; gives back those that are
@@ -114,7 +130,7 @@ impl<T> Queue<T> {
                 return None;
             }
             // What a burst took is given back before the long wait.
-            state.items.shrink_to(64);
+            state.items.shrink_to(ITEMS_KEEP);
             self.ready.wait(&mut state);
         }
         state.idle = false;
@@ -127,7 +143,7 @@ impl<T> Queue<T> {
                 }
             }
         }
-        let mut taken = Vec::new();
+        let mut taken = Vec::with_capacity(state.items.len().min(ITEMS_KEEP));
         let mut bytes = 0;
         while let Some((item, size)) = state.items.pop_front() {
             if !taken.is_empty() && bytes + size > bytes_max {

@@ -57,24 +57,32 @@ impl TopicLog {
         limit: ReadLimit,
         done: impl FnOnce(Result<ReadBatch, ReadError>) + Send + 'static,
     ) {
-        let state = self.topic.state.lock();
-        let from = from.max(Offset(state.purged()));
-        let cached = if state.deleted {
-            Some(Err(ReadError::Forgotten(self.topic.id)))
-        } else if let Some(damage) = &state.damage {
-            Some(Err(ReadError::Damaged(damage.clone())))
-        } else {
-            state.read_cached(from.0, limit).map(Ok)
-        };
-        drop(state);
-        if let Some(outcome) = cached {
-            self.shared.counters.reads_cached.fetch_add(1, Relaxed);
+        if let Some(outcome) = self.read_cached(from, limit) {
             return done(outcome);
         }
+        let from = from.max(Offset(self.topic.state.lock().purged()));
         self.shared.counters.reads_disk.fetch_add(1, Relaxed);
         let topic = Arc::clone(&self.topic);
         let wanted = Wanted::Messages { from: from.0, limit, done: Box::new(done) };
         self.ask(Read { topic, wanted });
+    }
+
+    /// The answer to a [`read`](Self::read), if memory has it.
+    pub fn read_cached(
+        &self,
+        from: Offset,
+        limit: ReadLimit,
+    ) -> Option<Result<ReadBatch, ReadError>> {
+        let state = self.topic.state.lock();
+        let outcome = if state.deleted {
+            Err(ReadError::Forgotten(self.topic.id))
+        } else if let Some(damage) = &state.damage {
+            Err(ReadError::Damaged(damage.clone()))
+        } else {
+            Ok(state.read_cached(from.0.max(state.purged()), limit)?)
+        };
+        self.shared.counters.reads_cached.fetch_add(1, Relaxed);
+        Some(outcome)
     }
 
     /// The first offset whose message was published at `time` or later, as the broker's clock had
@@ -148,6 +156,11 @@ impl TopicLog {
     pub fn bounds(&self) -> Bounds {
         let state = self.topic.state.lock();
         Bounds { start: Offset(state.start()), next: Offset(state.committed_end) }
+    }
+
+    /// [`Bounds::next`] alone.
+    pub fn end(&self) -> Offset {
+        Offset(self.topic.state.lock().committed_end)
     }
 
     /// Offsets that were promised to somebody and never written, each range with its end left out: after a

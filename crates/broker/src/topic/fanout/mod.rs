@@ -258,7 +258,7 @@ impl Dispatch for FanoutTopic {
     }
 
     /// Nothing is collected.
-    fn flush(&mut self) {}
+    fn flush(&mut self, _: Tick) {}
 
     fn next_deadline(&self) -> Option<Tick> {
         self.subscriptions.values().filter_map(FanoutSubscription::expires_at).min()

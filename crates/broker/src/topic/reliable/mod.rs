@@ -5,6 +5,7 @@
 mod bodies;
 mod dead_letter;
 mod progress;
+mod roster;
 mod subscription;
 mod tasks;
 #[cfg(test)]
@@ -31,31 +32,32 @@ use danube_core::{
 };
 use danube_store::{ReadBatch, ReadError, TopicLog};
 use dead_letter::Letter;
+use parking_lot::Mutex;
 use progress::ProgressJournal;
-use std::collections::{BTreeMap, VecDeque};
+use roster::Roster;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use subscription::{ReliableSubscription, Turn};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// What comes back to the topic. At most one fetch, one look at
 /// the first message and a few reads of evicted messages per subscription, one restatement, and one dead
-/// letter per message in a window are on their way at a time, which bounds the channel.
+/// letter per message in a window are on their way at a time, which bounds their list.
 enum Completion {
     Fetched {
         subscription: SubscriptionId,
-        result: Box<Result<ReadBatch, ReadError>>,
+        result: Result<ReadBatch, ReadError>,
     },
     /// Evicted messages were read again, from this offset on.
     Refetched {
         subscription: SubscriptionId,
         from: Offset,
-        result: Box<Result<ReadBatch, ReadError>>,
+        result: Result<ReadBatch, ReadError>,
     },
     /// The first unfinished message was read, for its age.
     FirstRead {
         subscription: SubscriptionId,
         from: Offset,
-        result: Box<Result<ReadBatch, ReadError>>,
+        result: Result<ReadBatch, ReadError>,
     },
     DeadLettered {
         subscription: SubscriptionId,
@@ -68,21 +70,27 @@ enum Completion {
     ProgressRestated,
 }
 
-// Room for 32 of them is made with each topic.
-const _: () = assert!(size_of::<Completion>() <= 64);
-
 /// The way back to the topic for work that completes elsewhere.
 #[derive(Clone)]
 struct Completions {
-    sender: UnboundedSender<Completion>,
+    done: Arc<Mutex<Vec<Completion>>>,
     signals: Arc<Signals>,
 }
 
 impl Completions {
+    fn new(signals: &Arc<Signals>) -> Completions {
+        Completions { done: Arc::default(), signals: Arc::clone(signals) }
+    }
+
     fn send(&self, completion: Completion) {
-        // Nobody is there any more when the topic stopped meanwhile.
-        if self.sender.send(completion).is_ok() {
-            self.signals.completed();
+        self.done.lock().push(completion);
+        self.signals.completed();
+    }
+
+    fn take(&self) -> Vec<Completion> {
+        match self.signals.take_completed() {
+            true => std::mem::take(&mut self.done.lock()),
+            false => Vec::new(),
         }
     }
 }
@@ -94,9 +102,7 @@ pub(super) struct ReliableTopic {
     log: TopicLog,
     metrics: Arc<TopicMetrics>,
     signals: Arc<Signals>,
-    subscriptions: BTreeMap<SubscriptionName, ReliableSubscription>,
-    names: BTreeMap<SubscriptionId, SubscriptionName>,
-    completed: UnboundedReceiver<Completion>,
+    subscriptions: Roster,
     completions: Completions,
     /// The end of the log as the subscriptions know it.
     tail: Offset,
@@ -122,8 +128,6 @@ impl ReliableTopic {
         signals: &Arc<Signals>,
     ) -> ReliableTopic {
         let log = home.store.topic(topic.id, topic.epoch);
-        #[expect(clippy::disallowed_methods, reason = "bounded by the work that is on its way")]
-        let (sender, completed) = unbounded_channel();
         let mut loaded = ReliableTopic {
             home: Arc::clone(home),
             topic: Arc::clone(topic),
@@ -134,10 +138,8 @@ impl ReliableTopic {
             log,
             metrics: Arc::clone(metrics),
             signals: Arc::clone(signals),
-            subscriptions: BTreeMap::new(),
-            names: BTreeMap::new(),
-            completed,
-            completions: Completions { sender, signals: Arc::clone(signals) },
+            subscriptions: Roster::default(),
+            completions: Completions::new(signals),
             progress: ProgressJournal::default(),
             dispatch_rate: 0,
             letters: Vec::new(),
@@ -170,14 +172,14 @@ impl ReliableTopic {
     fn tell_subscriptions(&self) {
         self.tell_retention();
         // Before the end of the log is looked at again, so that nothing goes unheard between.
-        self.signals.listen(!self.subscriptions.is_empty());
-        let known = self.subscriptions.values();
+        self.signals.listen(!self.subscriptions.all().is_empty());
+        let known = self.subscriptions.all().iter();
         self.log.set_subscriptions(known.map(|known| (known.id, known.start)));
     }
 
     fn tell_retention(&self) {
         let settings = self.topic.settings.load();
-        let is_subscribed = !self.subscriptions.is_empty();
+        let is_subscribed = !self.subscriptions.all().is_empty();
         let has_trees = is_subscribed && self.signals.has(Mark::Trees);
         self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
         self.log.set_persistence(settings.persistence.value);
@@ -198,8 +200,7 @@ impl ReliableTopic {
 
     fn insert(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
         let loaded = ReliableSubscription::load(&self.home, &self.topic, &self.log, name, record);
-        self.names.insert(loaded.id, name.clone());
-        self.subscriptions.insert(name.clone(), loaded);
+        self.subscriptions.insert(loaded);
         let cancelled = self.cancelled.clone();
         self.with(now, name, |known, turn| {
             known.follow_queue(turn);
@@ -222,7 +223,17 @@ impl ReliableTopic {
         name: &SubscriptionName,
         act: impl FnOnce(&mut ReliableSubscription, &mut Turn<'_>) -> T,
     ) -> Option<T> {
-        let known = self.subscriptions.get_mut(name)?;
+        self.with_id(now, self.subscriptions.id(name)?, act)
+    }
+
+    /// The same for a subscription known by its number, as completions and streams know it; it may have been removed since.
+    fn with_id<T>(
+        &mut self,
+        now: Tick,
+        id: SubscriptionId,
+        act: impl FnOnce(&mut ReliableSubscription, &mut Turn<'_>) -> T,
+    ) -> Option<T> {
+        let known = self.subscriptions.get_mut(id)?;
         let turn = &mut Turn {
             now,
             topic: &self.topic,
@@ -234,19 +245,6 @@ impl ReliableTopic {
             letters: &mut self.letters,
         };
         Some(act(known, turn))
-    }
-
-    /// The same for a subscription known by its number, as completions and streams know it.
-    fn with_id(
-        &mut self,
-        now: Tick,
-        id: SubscriptionId,
-        act: impl FnOnce(&mut ReliableSubscription, &mut Turn<'_>),
-    ) {
-        // It may have been removed since.
-        if let Some(name) = self.names.get(&id).cloned() {
-            self.with(now, &name, act);
-        }
     }
 
     /// The same for all of them.
@@ -265,13 +263,13 @@ impl ReliableTopic {
             waiting: &mut self.progress.waiting,
             letters: &mut self.letters,
         };
-        for known in self.subscriptions.values_mut() {
+        for known in self.subscriptions.all_mut() {
             act(known, turn);
         }
     }
 
     fn on_tail(&mut self, now: Tick) {
-        let next = self.log.bounds().next;
+        let next = self.log.end();
         if next > self.tail {
             let before = std::mem::replace(&mut self.tail, next);
             self.with_each(now, |known, turn| {
@@ -290,10 +288,10 @@ impl ReliableTopic {
     fn on_completion(&mut self, now: Tick, completion: Completion) {
         match completion {
             Completion::Fetched { subscription, result } => {
-                self.with_id(now, subscription, |known, turn| known.fetched(turn, *result));
+                self.with_id(now, subscription, |known, turn| known.fetched(turn, result));
             }
             Completion::Refetched { subscription, from, result } => {
-                self.with_id(now, subscription, |known, turn| known.refetched(turn, from, *result));
+                self.with_id(now, subscription, |known, turn| known.refetched(turn, from, result));
             }
             Completion::DeadLettered { subscription, offset, result } => {
                 self.with_id(now, subscription, |known, turn| {
@@ -301,7 +299,7 @@ impl ReliableTopic {
                 });
             }
             Completion::FirstRead { subscription, from, result } => {
-                self.with_id(now, subscription, |known, _| known.first_read(from, *result));
+                self.with_id(now, subscription, |known, _| known.first_read(from, result));
             }
             Completion::ProgressLost => self.progress.lost(now, &self.topic),
             Completion::ProgressRestated => self.progress.restated(&self.topic),
@@ -348,18 +346,18 @@ impl Dispatch for ReliableTopic {
     }
 
     fn follow(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
-        if !self.subscriptions.contains_key(name) {
+        if !self.has(name) {
             self.begin(now, name, record);
         }
         self.with(now, name, |known, turn| known.follow(turn, record));
     }
 
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
-        self.subscriptions.iter().map(|(name, known)| (name.clone(), known.id)).collect()
+        self.subscriptions.by_name().map(|known| (known.name.clone(), known.id)).collect()
     }
 
     fn has(&self, subscription: &SubscriptionName) -> bool {
-        self.subscriptions.contains_key(subscription)
+        self.subscriptions.id(subscription).is_some()
     }
 
     fn attach(
@@ -369,7 +367,7 @@ impl Dispatch for ReliableTopic {
         wish: &Subscribe,
         record: &catalog::Subscription,
     ) {
-        if !self.subscriptions.contains_key(&wish.subscription) {
+        if !self.has(&wish.subscription) {
             self.begin(now, &wish.subscription, record);
         }
         self.with(now, &wish.subscription, |known, turn| {
@@ -455,7 +453,6 @@ impl Dispatch for ReliableTopic {
 
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {
         if let Some(mut known) = self.subscriptions.remove(subscription) {
-            self.names.remove(&known.id);
             known.end_streams(&Ended::Stopped(fault.clone()));
             self.tell_subscriptions();
         }
@@ -471,38 +468,42 @@ impl Dispatch for ReliableTopic {
         let wall = Clock::wall();
         self.with_each(now, |known, turn| known.on_deadline(turn, wall));
         // Reads that memory can serve complete at once, also those that these ones cause.
-        while self.signals.take_completed() {
-            while let Ok(completion) = self.completed.try_recv() {
+        let mut has_more = true;
+        while has_more {
+            has_more = false;
+            for completion in self.completions.take() {
                 self.on_completion(now, completion);
+                has_more = true;
             }
+            self.with_each(now, |known, turn| has_more |= known.take_cached(turn));
         }
         self.with_each(now, |known, turn| known.watch(turn));
         Vec::new()
     }
 
-    fn flush(&mut self) {
+    fn flush(&mut self, now: Tick) {
         let (topic, log) = (&self.topic, &self.log);
         let restate = || {
-            let each = self.subscriptions.values();
+            let each = self.subscriptions.all().iter();
             each.flat_map(ReliableSubscription::restate).collect()
         };
-        self.progress.flush(self.home.clock.now(), topic, log, &self.completions, restate);
+        self.progress.flush(now, topic, log, &self.completions, restate);
         for letter in self.letters.drain(..) {
             letter.send(&self.home, topic, log, &self.completions);
         }
     }
 
     fn next_deadline(&self) -> Option<Tick> {
-        let own = self.subscriptions.values().filter_map(ReliableSubscription::next_deadline);
+        let own = self.subscriptions.all().iter().filter_map(ReliableSubscription::next_deadline);
         own.chain(self.progress.next_deadline()).min()
     }
 
     fn subscription_count(&self) -> usize {
-        self.subscriptions.len()
+        self.subscriptions.all().len()
     }
 
     fn connected(&self) -> u64 {
-        self.subscriptions.values().map(ReliableSubscription::connected).sum()
+        self.subscriptions.all().iter().map(ReliableSubscription::connected).sum()
     }
 
     fn measure(&mut self, now: Tick) -> Sums {
@@ -532,7 +533,7 @@ impl Dispatch for ReliableTopic {
     fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription> {
         // Whoever asks may have published a moment ago.
         self.on_tail(now);
-        self.subscriptions.values().map(|known| known.describe(now)).collect()
+        self.subscriptions.by_name().map(|known| known.describe(now)).collect()
     }
 
     fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64) {
@@ -541,6 +542,6 @@ impl Dispatch for ReliableTopic {
     }
 
     fn stop(&mut self, end: &Ended) {
-        self.subscriptions.values_mut().for_each(|known| known.end_streams(end));
+        self.subscriptions.all_mut().iter_mut().for_each(|known| known.end_streams(end));
     }
 }

@@ -102,6 +102,9 @@ impl ProgressJournal {
 /// The same steps with what was finished one after the other put together. Finishing is a union of
 /// ranges, so within a run of such steps their order means nothing.
 fn together(steps: Vec<ProgressRecord>) -> Vec<ProgressRecord> {
+    if steps.len() < 2 {
+        return steps;
+    }
     let mut out = Vec::with_capacity(steps.len());
     let mut run: Vec<(Offset, Offset)> = Vec::new();
     let mut of = None;
@@ -154,7 +157,7 @@ fn record(
     }
     let (topic, completions) = (Arc::clone(topic), completions.clone());
     let (sync, write) = (topic.wal_sync_mode(), topic.writes.token());
-    log.record(steps, sync, move |result| {
+    let wakeup = log.record_soon(steps, sync, move |result| {
         let answer = result.map_err(|error| append_fault(&topic, &error));
         if answer.is_err() {
             completions.send(Completion::ProgressLost);
@@ -162,6 +165,13 @@ fn record(
         waiting.into_iter().for_each(|waiting| waiting.answer(answer.clone()));
         drop(write);
     });
+    // The acks of one frame are for many topics: those that have their turn next share the write.
+    if let Some(wakeup) = wakeup {
+        tokio::spawn(async move {
+            tokio::task::yield_now().await;
+            drop(wakeup);
+        });
+    }
 }
 
 fn lost(topic: &TopicIdentity) -> Fault {

@@ -15,6 +15,7 @@ use super::bodies::Bodies;
 use super::dead_letter::Letter;
 use super::watch::Watch;
 use super::{Completion, Completions};
+use crate::FastMap;
 use crate::clock::Clock;
 use crate::metrics::SubscriptionMetrics;
 use crate::topic::{Home, Mark};
@@ -31,7 +32,7 @@ use danube_store::{ReadBatch, ReadError, ReadLimit, TopicLog};
 use danube_wire::delivery::Envelope;
 use danube_wire::record::Record;
 use danube_wire::stream::Delivered;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -72,10 +73,12 @@ pub(super) struct ReliableSubscription {
     /// What the window becomes when a native consumer opens its stream; `None` where somebody set
     /// the window.
     native_window: Option<u32>,
-    streams: HashMap<ConsumerId, ConsumerQueue>,
+    streams: FastMap<ConsumerId, ConsumerQueue>,
     /// Attached consumers without a stream, and when they are given up.
-    absent: HashMap<ConsumerId, Tick>,
+    absent: BTreeMap<ConsumerId, Tick>,
     bodies: Bodies,
+    /// The answer to a fetch that memory had, until the turn takes it in.
+    cached: Option<ReadBatch>,
     pub(super) envelope: Arc<Envelope>,
     effects: Vec<Effect>,
     /// Consumers for whom deliveries of this step are put aside.
@@ -128,9 +131,10 @@ impl ReliableSubscription {
                 Some(_) => None,
                 None => Some(home.options.dispatch.native_window()),
             },
-            streams: HashMap::new(),
-            absent: HashMap::new(),
+            streams: FastMap::default(),
+            absent: BTreeMap::new(),
             bodies: Bodies::default(),
+            cached: None,
             envelope: Arc::new(Envelope::new(&topic.name, home.broker_url(), name)),
             effects: Vec::new(),
             filled: Vec::new(),
@@ -319,6 +323,11 @@ impl ReliableSubscription {
         self.step(turn, event);
     }
 
+    /// Takes in what was fetched from memory; whether there was something.
+    pub(super) fn take_cached(&mut self, turn: &mut Turn<'_>) -> bool {
+        self.cached.take().map(|batch| self.fetched(turn, Ok(batch))).is_some()
+    }
+
     pub(super) fn refetched(
         &mut self,
         turn: &mut Turn<'_>,
@@ -347,7 +356,7 @@ impl ReliableSubscription {
         };
         // Making a key costs an allocation, so neighbours share theirs.
         let (by_key, is_fair) = (self.kind == SubscriptionType::KeyShared, self.engine.is_fair());
-        let (mut key, mut reorders, mut has_trees) = (Arc::<str>::from(""), false, false);
+        let (mut key, mut reorders, mut has_trees) = (Arc::<str>::default(), false, false);
         let mut items = Vec::with_capacity(batch.records.len());
         let mut bodies = Vec::with_capacity(batch.records.len());
         for (offset, bytes) in batch.records {
@@ -470,10 +479,11 @@ impl ReliableSubscription {
         let now = turn.now;
         self.engine.set_clock(now, wall);
         self.move_stranded(turn);
-        let gone: Vec<ConsumerId> =
-            self.absent.extract_if(|_, at| *at <= now).map(|(id, _)| id).collect();
-        for consumer in gone {
-            self.step(turn, Event::Detached { consumer });
+        if !self.absent.is_empty() {
+            let gone: Vec<_> = self.absent.extract_if(.., |_, at| *at <= now).collect();
+            for (consumer, _) in gone {
+                self.step(turn, Event::Detached { consumer });
+            }
         }
         if self.engine.next_deadline().is_some_and(|deadline| deadline <= turn.now) {
             self.step(turn, Event::Deadline);
@@ -502,7 +512,6 @@ impl ReliableSubscription {
     fn read_first(&self, turn: &Turn<'_>, from: Offset) {
         let (completions, subscription) = (turn.completions.clone(), self.id);
         turn.log.read(from, limit(1), move |result| {
-            let result = Box::new(result);
             completions.send(Completion::FirstRead { subscription, from, result });
         });
     }
@@ -637,17 +646,20 @@ impl ReliableSubscription {
         }
     }
 
-    fn fetch(&self, turn: &Turn<'_>, from: Offset, max: u32) {
+    fn fetch(&mut self, turn: &Turn<'_>, from: Offset, max: u32) {
+        self.cached = turn.log.read_cached(from, limit(max)).and_then(Result::ok);
+        if self.cached.is_some() {
+            return;
+        }
         let (completions, subscription) = (turn.completions.clone(), self.id);
         turn.log.read(from, limit(max), move |result| {
-            completions.send(Completion::Fetched { subscription, result: Box::new(result) });
+            completions.send(Completion::Fetched { subscription, result });
         });
     }
 
     fn refetch(&self, turn: &Turn<'_>, from: Offset, max: u32) {
         let (completions, subscription) = (turn.completions.clone(), self.id);
         turn.log.read(from, limit(max), move |result| {
-            let result = Box::new(result);
             completions.send(Completion::Refetched { subscription, from, result });
         });
     }

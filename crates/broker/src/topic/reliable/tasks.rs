@@ -80,8 +80,10 @@ impl ReliableTopic {
         claim: &Claim,
         reply: Reply<Vec<SubscriptionName>>,
     ) {
-        let mut names =
-            only.map_or_else(|| self.subscriptions.keys().cloned().collect(), |it| vec![it]);
+        let mut names = only.map_or_else(
+            || self.subscriptions.by_name().map(|it| it.name.clone()).collect(),
+            |it| vec![it],
+        );
         if let Err(fault) =
             names.iter().try_for_each(|name| self.check_saved(name, std::slice::from_ref(claim)))
         {
@@ -97,7 +99,8 @@ impl ReliableTopic {
 
     fn look(&self, now: Tick, wanted: &Wanted, name: &dyn Fn(ConsumerId) -> String) -> Seen {
         let mut seen = Seen { consumers: self.connected(), ..Seen::default() };
-        for (subscription, ReliableSubscription { engine, .. }) in &self.subscriptions {
+        for ReliableSubscription { name: subscription, engine, .. } in self.subscriptions.by_name()
+        {
             seen.backlog += engine.progress().backlog(self.tail);
             let offsets: BTreeSet<Offset> = match wanted {
                 Wanted::At(offsets) => offsets.iter().copied().collect(),
@@ -113,7 +116,7 @@ impl ReliableTopic {
                 SeenTask { offset, subscription: Some(subscription.clone()), standing, worker }
             }));
         }
-        if self.subscriptions.is_empty() {
+        if self.subscriptions.all().is_empty() {
             seen.backlog = self.log.count();
             let offsets = match wanted {
                 Wanted::At(offsets) => offsets.clone(),
@@ -168,7 +171,8 @@ impl ReliableTopic {
                 _ => empty + len + words.map_or(0, str::len),
             };
         }
-        let kept = self.subscriptions.values().map(|it| it.engine.progress().tasks().saved_bytes);
+        let kept =
+            self.subscriptions.all().iter().map(|it| it.engine.progress().tasks().saved_bytes);
         if more > 0 && kept.sum::<usize>() + more > SAVED_BYTES_MAX {
             return Err(Fault::exhausted(format!(
                 "topic `{topic}`: its unfinished tasks have {} MiB of checkpoints and answers, which is all that a topic \

@@ -341,10 +341,8 @@ async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
     let log = fixture.context.store.topic(identity.id, identity.epoch);
     let mut known =
         ReliableSubscription::load(&fixture.context, identity, &log, &name(SUBSCRIPTION), record);
-    #[expect(clippy::disallowed_methods, reason = "a test")]
-    let (sender, _unread) = unbounded_channel();
     let signals = Arc::<Signals>::default();
-    let completions = Completions { sender, signals: Arc::clone(&signals) };
+    let completions = Completions::new(&signals);
     let (mut steps, mut letters) = (Vec::new(), Vec::new());
     let mut at = |ms: u64, act: &mut dyn FnMut(&mut ReliableSubscription, &mut Turn<'_>)| {
         let turn = &mut Turn {

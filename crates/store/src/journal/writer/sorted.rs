@@ -63,8 +63,8 @@ impl Sorted {
 
 /// Sorts commands, and refuses what may not be written.
 pub(super) fn sort(commands: Vec<Command>) -> Sorted {
-    let mut sorted = Sorted::default();
-    let mut waits_for_sync: HashSet<TopicId> = HashSet::new();
+    let mut sorted = Sorted { early: Vec::with_capacity(commands.len()), ..Sorted::default() };
+    let mut waits_for_sync: HashSet<TopicId, foldhash::fast::RandomState> = HashSet::default();
     for command in commands {
         match command {
             Command::Forget(topic) => sorted.deleted.push(topic),

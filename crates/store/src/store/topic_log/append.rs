@@ -121,11 +121,27 @@ impl TopicLog {
         sync: WalSyncMode,
         done: impl FnOnce(Result<(), AppendError>) + Send + 'static,
     ) {
+        drop(self.record_soon(progress, sync, done));
+    }
+
+    /// As [`record`](Self::record), in the same order with all other writes. But a writer that sleeps is left to, until the
+    /// [`Wakeup`] is dropped or something else is written: what other topics record meanwhile joins the same group.
+    pub fn record_soon(
+        &self,
+        progress: Vec<ProgressRecord>,
+        sync: WalSyncMode,
+        done: impl FnOnce(Result<(), AppendError>) + Send + 'static,
+    ) -> Option<Wakeup> {
         if progress.is_empty() {
-            return done(Ok(()));
+            done(Ok(()));
+            return None;
         }
         let payload = step::encode(&progress);
-        self.write(Work::Record { records: progress, payload, done: Some(Box::new(done)) }, sync);
+        let work = Work::Record { records: progress, payload, done: Some(Box::new(done)) };
+        let (write, bytes) = self.command(work, sync)?;
+        let pushed = self.shared.commands.push_quietly(write, bytes);
+        let is_first = pushed.map_err(|refused| refuse(&self.shared, refused)).ok()?;
+        is_first.then(|| Wakeup(Arc::clone(&self.shared)))
     }
 
     /// `records` as a batch, with `extras` before them.
@@ -169,6 +185,15 @@ fn refuse(shared: &Shared, (refused, command): (Refused, Command)) {
     if let Command::Write(write) = command {
         shared.counters.refused.fetch_add(1, Relaxed);
         write.work.refuse(refused.into());
+    }
+}
+
+/// Wakes the writer when it is dropped.
+pub struct Wakeup(Arc<Shared>);
+
+impl Drop for Wakeup {
+    fn drop(&mut self) {
+        self.0.commands.wake();
     }
 }
 
