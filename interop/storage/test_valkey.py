@@ -85,6 +85,21 @@ class AWriteBufferHasWhatTheStoreLacks(unittest.TestCase):
             self.assertEqual(self.broker.messages(), wanted)
         self.assertIn("survives the loss", self.broker.ctl("topics", "explain", TOPIC))
 
+    def test_a_manifest_brings_a_buffer_that_answers_and_no_other(self):
+        self.broker.ctl("cluster", "write-buffer", "disable")
+        manifest = self.home / "buffer.yml"
+        text = "write_buffer: {enabled: true, endpoints: ['%s'], profile: ha}\ntopics: [{name: %s, storage_mode: cloud_tiered}]"
+        manifest.write_text(text % ("redis://127.0.0.1:1", TOPIC))
+        apply = [DANUBE, "ctl", "--endpoint", self.broker.addresses[0], "apply", "-f", manifest]
+        self.assertIn("can be reached", subprocess.run(apply, capture_output=True, text=True, timeout=60).stderr)
+        manifest.write_text(text % (self.url, TOPIC))
+        self.broker.ctl("apply", "-f", manifest)
+        self.assertIn("wal_buffered", self.broker.ctl("topics", "describe", TOPIC))
+        self.broker.publish(["one"])
+        self.broker.lose_machine()
+        self.restore()
+        self.assertEqual(self.broker.messages(), ["one"])
+
     def test_without_its_replica_nothing_is_taken_and_without_the_buffer_no_log_goes_on_unasked(self):
         self.broker.publish(["one"])
         self.replica.kill()

@@ -49,6 +49,8 @@ pub enum ObjectKey {
     Tokens(PrincipalName),
     /// Where the log is stored beside the brokers' own disks.
     Storage,
+    /// Where what was published is until the shared store has it.
+    WriteBuffer,
     /// What a load is, and whether topics move by it.
     LoadManager,
     /// A broker of the cluster; never declared.
@@ -56,7 +58,7 @@ pub enum ObjectKey {
 }
 
 /// Every [`ObjectKey::kind`] that a manifest can declare.
-pub const OBJECT_KINDS: [&str; 9] = [
+pub const OBJECT_KINDS: [&str; 10] = [
     "namespace",
     "schema",
     "template",
@@ -65,6 +67,7 @@ pub const OBJECT_KINDS: [&str; 9] = [
     "role",
     "binding",
     "storage",
+    "write_buffer",
     "load_manager",
 ];
 
@@ -81,6 +84,7 @@ impl ObjectKey {
             ObjectKey::Binding(_) => "binding",
             ObjectKey::Tokens(_) => "tokens",
             ObjectKey::Storage => "storage",
+            ObjectKey::WriteBuffer => "write_buffer",
             ObjectKey::LoadManager => "load_manager",
             ObjectKey::Broker(_) => "broker",
         }
@@ -89,6 +93,7 @@ impl ObjectKey {
     /// The format level that a broker must know to read it.
     pub(crate) fn level(&self) -> u32 {
         match self {
+            ObjectKey::WriteBuffer => 14,
             ObjectKey::LoadManager => 12,
             ObjectKey::Broker(_) => 11,
             ObjectKey::Storage => 9,
@@ -109,7 +114,9 @@ impl ObjectKey {
             ObjectKey::Role(name) => name.to_string(),
             ObjectKey::Binding(key) => key.to_string(),
             ObjectKey::Tokens(subject) => subject.to_string(),
-            ObjectKey::Storage | ObjectKey::LoadManager => "cluster".to_owned(),
+            ObjectKey::Storage | ObjectKey::WriteBuffer | ObjectKey::LoadManager => {
+                "cluster".to_owned()
+            }
             ObjectKey::Broker(node) => node.to_string(),
         }
     }
@@ -147,6 +154,7 @@ impl TryFrom<String> for ObjectKey {
             "binding" => BindingKey::parse(name).map(ObjectKey::Binding),
             "tokens" => PrincipalName::parse(name).map(ObjectKey::Tokens),
             "storage" if name == "cluster" => Ok(ObjectKey::Storage),
+            "write_buffer" if name == "cluster" => Ok(ObjectKey::WriteBuffer),
             "load_manager" if name == "cluster" => Ok(ObjectKey::LoadManager),
             "broker" => {
                 name.parse().map(|node| ObjectKey::Broker(NodeId(node))).map_err(|_| malformed())
@@ -183,6 +191,18 @@ pub struct TrailLine {
     pub change: String,
     /// What was changed.
     pub object: ObjectKey,
+}
+
+impl TrailLine {
+    /// Whether it is about `key`. What is set for the write buffer and for the brokers' own disks is written down as part
+    /// of the storage, though a manifest does not declare it there.
+    pub fn is_about(&self, key: &ObjectKey) -> bool {
+        match self.change.as_str() {
+            "configure_write_buffer" => *key == ObjectKey::WriteBuffer,
+            "configure_wal" => false,
+            _ => *key == self.object,
+        }
+    }
 }
 
 /// The objects of one owner.

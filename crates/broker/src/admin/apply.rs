@@ -8,12 +8,13 @@
 //! Law: one apply at a time, and nothing is proposed of a plan that cannot be done whole.
 
 use super::manifests::field;
-use super::storage;
+use super::{storage, write_buffer};
 use crate::cluster::inspect;
 use crate::context::Context;
 use crate::guard::Caller;
 use danube_catalog::change::{
-    APPLY_STEPS_MAX, ApplyStep, ApplySteps, Change, ConfigureStorage, Outcome, StepResult,
+    APPLY_STEPS_MAX, ApplyStep, ApplySteps, Change, ConfigureStorage, ConfigureWriteBuffer,
+    Outcome, StepResult,
 };
 use danube_catalog::manifest::{
     self, Action, Item, Manifest, Mark, Options, Plan, Problem, candidates, revision,
@@ -66,16 +67,22 @@ pub(super) async fn call(
     Ok(control::ApplyManifestResponse { owner, problems: Vec::new(), items, undeclared, refused })
 }
 
-/// Sees to it that a store that the plan brings can be trusted, before anything is changed.
+/// Sees to it that a store or a write buffer that the plan brings can be trusted, before anything is changed.
 async fn try_stores(context: &Context, plan: &Plan) -> Result<(), Fault> {
     let changes =
         plan.items.iter().filter_map(|item| item.step.as_ref()).flat_map(|it| &it.changes);
     for change in changes {
-        if let Change::ConfigureStorage(ConfigureStorage { storage, .. }) = change {
-            storage::check_moves(context, storage.as_ref())?;
-            if let Some(storage) = storage {
-                storage::try_out(storage).await?;
+        match change {
+            Change::ConfigureStorage(ConfigureStorage { storage, .. }) => {
+                storage::check_moves(context, storage.as_ref())?;
+                if let Some(storage) = storage {
+                    storage::try_out(storage).await?;
+                }
             }
+            Change::ConfigureWriteBuffer(ConfigureWriteBuffer { buffer: Some(buffer) }) => {
+                write_buffer::try_out(buffer).await?;
+            }
+            _ => {}
         }
     }
     Ok(())
@@ -222,6 +229,7 @@ async fn busy(
             | ObjectKey::Tokens(_)
             | ObjectKey::Broker(_)
             | ObjectKey::LoadManager
+            | ObjectKey::WriteBuffer
             | ObjectKey::Storage => None,
         };
         busy.extend(why.map(|why| (object, why)));

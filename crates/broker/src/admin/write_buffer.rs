@@ -24,8 +24,7 @@ pub(super) async fn configure(
     let (profile, message) = match &wanted {
         None => (String::new(), "there is no write buffer".to_owned()),
         Some(wanted) => {
-            let tried = buffer(wanted).try_out().await;
-            tried.map_err(|error| Fault::precondition(error.to_string()))?;
+            try_out(wanted).await?;
             let kept = match keeps {
                 true => "; it keeps what the shared store lacks, however many files that is",
                 false => "",
@@ -45,6 +44,11 @@ pub(super) async fn configure(
         enabled,
         effective_profile: profile,
     })
+}
+
+/// Refuses servers that cannot be a write buffer.
+pub(super) async fn try_out(wanted: &WriteBuffer) -> Result<(), Fault> {
+    buffer(wanted).try_out().await.map_err(|error| Fault::precondition(error.to_string()))
 }
 
 /// What is asked for, on top of what there is or of a profile.

@@ -77,6 +77,7 @@ fn namespace_of(key: &ObjectKey) -> Option<NamespaceName> {
         | ObjectKey::Tokens(_)
         | ObjectKey::Broker(_)
         | ObjectKey::LoadManager
+        | ObjectKey::WriteBuffer
         | ObjectKey::Storage => None,
     }
 }
@@ -118,7 +119,7 @@ fn last_change(
 ) -> Option<TrailLine> {
     let mut lines = catalog.trail().rev();
     lines
-        .find(|line| line.object == *key)
+        .find(|line| line.is_about(key))
         .filter(|line| since.is_none_or(|record| line.at >= record.at))
         .cloned()
 }

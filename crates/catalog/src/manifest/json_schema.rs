@@ -2,7 +2,6 @@
 //!
 //! What an editor cannot know, such as whether a namespace exists, is told by the plan.
 
-use super::declare::ABSENT;
 use crate::access::Permission;
 use crate::settings::{LIMITS, Limit};
 use crate::{PROFILES, STRATEGIES};
@@ -46,17 +45,27 @@ pub fn json_schema() -> Value {
                 "force": {"type": "boolean", "default": false,
                     "description": "Also where topics promise that their messages are in another store"},
             }), &["backend", "root"]),
+            "write_buffer": write_buffer(),
             "load_manager": load_manager(),
         }),
         &[],
     );
-    for (name, why) in ABSENT {
-        let off = json!({"enabled": {"const": false}});
-        schema["properties"][name] = json!({"type": "object", "properties": off, "required": ["enabled"], "description": why});
-    }
     schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
     schema["title"] = "Danube manifest".into();
     schema
+}
+
+fn write_buffer() -> Value {
+    let keys = json!({
+        "enabled": {"type": "boolean"},
+        "endpoints": {"type": "array", "items": {"type": "string"}, "description": "Such as redis://buffer.example:6379"},
+        "profile": {"enum": ["ha", "dev"]},
+        "wait_replicas": count("Replicas that must have a publish before it is answered"),
+        "wait_timeout_ms": count("How long they may take"),
+        "on_wait_timeout": {"enum": ["fail", "ack"]},
+        "max_cached_closed_segments": count("Without effect: it keeps all that the shared store lacks"),
+    });
+    object("Where what was published is until the shared store has it", keys, &["enabled"])
 }
 
 fn load_manager() -> Value {

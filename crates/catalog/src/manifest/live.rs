@@ -4,7 +4,8 @@
 //! what is there can be compared field by field.
 
 use crate::{
-    Catalog, Fields, LoadManager, ObjectKey, SchemaConfig, Storage, Template, Topic, TopicOverrides,
+    Catalog, Fields, LoadManager, ObjectKey, SchemaConfig, Storage, Template, Topic,
+    TopicOverrides, WriteBuffer,
 };
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
 use danube_core::name::{SubscriptionName, TopicName};
@@ -45,6 +46,7 @@ pub fn fields(catalog: &Catalog, key: &ObjectKey) -> Option<Fields> {
         }
         ObjectKey::Tokens(_) | ObjectKey::Broker(_) => None,
         ObjectKey::Storage => catalog.storage().map(storage),
+        ObjectKey::WriteBuffer => Some(write_buffer(catalog.write_buffer())),
         ObjectKey::LoadManager => Some(load_manager(catalog.load_manager())),
     }
 }
@@ -60,10 +62,7 @@ pub(super) fn storage(storage: &Storage) -> Fields {
     let options = storage.options.iter().map(|(name, value)| {
         let text = match shown.get(name) {
             Some(shown) if shown == value => value.clone(),
-            _ => {
-                let sum = fnv1a_64(FNV_OFFSET_BASIS, value.as_bytes());
-                format!("<redacted {:08x}>", sum >> 32)
-            }
+            _ => redacted(value),
         };
         (format!("options.{name}"), json!(text))
     });
@@ -73,6 +72,22 @@ pub(super) fn storage(storage: &Storage) -> Fields {
         ("root".to_owned(), json!(storage.root)),
     ];
     own.into_iter().chain(options).collect()
+}
+
+/// Whether there is a write buffer, and which.
+pub(super) fn write_buffer(buffer: Option<&WriteBuffer>) -> Fields {
+    let shown = buffer.map(WriteBuffer::shown);
+    let mut fields: Fields = json!(shown).as_object().cloned().into_iter().flatten().collect();
+    fields.insert("enabled".to_owned(), json!(buffer.is_some()));
+    if let Some(buffer) = buffer.filter(|_| buffer != shown.as_ref()) {
+        fields.insert("credentials".to_owned(), json!(redacted(&buffer.endpoints.join(","))));
+    }
+    fields
+}
+
+/// What tells one secret from another, and no more.
+fn redacted(secret: &str) -> String {
+    format!("<redacted {:08x}>", fnv1a_64(FNV_OFFSET_BASIS, secret.as_bytes()) >> 32)
 }
 
 /// A number that changes with the fields of an object; `None` when it does not exist.

@@ -1,6 +1,7 @@
 //! The rules of apply, without a broker: a manifest and a catalog in, a plan out.
 
 mod security;
+mod write_buffer;
 
 use super::*;
 use crate::change::{

@@ -9,8 +9,8 @@ mod security;
 mod tasks;
 mod topic;
 mod words;
+mod write_buffer;
 
-pub(super) use self::official::ABSENT;
 use self::parser::{Keys, Parser};
 use self::words::number;
 use super::Problem;
@@ -18,7 +18,7 @@ use super::live::policy;
 use super::node::{Mark, Node, NodeValue};
 use crate::change::ConfigureStorage;
 use crate::settings::Limit;
-use crate::{Fields, LoadManager, ObjectKey};
+use crate::{Fields, LoadManager, ObjectKey, WriteBuffer};
 use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 use danube_core::position::Position;
@@ -59,6 +59,8 @@ pub struct Declared {
     pub schema: Option<SchemaSource>,
     /// Where the log is stored, with all that opens it.
     pub storage: Option<ConfigureStorage>,
+    /// A write buffer that is on, with all that opens it.
+    pub write_buffer: Option<Box<WriteBuffer>>,
     /// All that is set for the load manager.
     pub load_manager: Option<Box<LoadManager>>,
 }
@@ -87,7 +89,13 @@ impl Manifest {
         owner: Option<&str>,
         files: &BTreeMap<String, String>,
     ) -> Result<Manifest, Vec<Problem>> {
-        let mut parser = Parser { files, problems: Vec::new(), objects: Vec::new(), owner: None };
+        let mut parser = Parser {
+            files,
+            problems: Vec::new(),
+            objects: Vec::new(),
+            owner: None,
+            has_write_buffer: false,
+        };
         documents.iter().for_each(|document| parser.document(document));
         parser.check_duplicates();
         if !parser.problems.is_empty() {
@@ -96,14 +104,15 @@ impl Manifest {
         let mut objects = parser.objects;
         // Stable: within a kind the order stays as written.
         objects.sort_by_key(|declared| match declared.key {
-            // First, so that topics can promise something of it.
+            // First, so that topics can promise something of them.
             ObjectKey::Storage | ObjectKey::LoadManager | ObjectKey::Namespace(_) => 0,
-            ObjectKey::Schema(_) => 1,
-            ObjectKey::Template(_) => 2,
-            ObjectKey::Topic(_) => 3,
-            ObjectKey::Subscription(..) => 4,
-            ObjectKey::Role(_) => 5,
-            ObjectKey::Binding(_) | ObjectKey::Tokens(_) | ObjectKey::Broker(_) => 6,
+            ObjectKey::WriteBuffer => 1,
+            ObjectKey::Schema(_) => 2,
+            ObjectKey::Template(_) => 3,
+            ObjectKey::Topic(_) => 4,
+            ObjectKey::Subscription(..) => 5,
+            ObjectKey::Role(_) => 6,
+            ObjectKey::Binding(_) | ObjectKey::Tokens(_) | ObjectKey::Broker(_) => 7,
         });
         let owner = owner.map(str::to_owned).or(parser.owner);
         Ok(Manifest { owner: owner.unwrap_or_else(|| DEFAULT_OWNER.to_owned()), objects })
@@ -159,11 +168,10 @@ impl<'a> Parser<'a> {
             return;
         }
         let known =
-            [&KEYS[..], &official::STORAGE, &ABSENT.map(|(name, _)| name), &[load_manager::KEY]]
-                .concat();
+            [&KEYS[..], &official::STORAGE, &[write_buffer::KEY, load_manager::KEY]].concat();
         let Some(keys) = self.keys(document, "", &known) else { return };
-        self.absent(&keys);
         self.storage(&keys);
+        self.write_buffer(&keys);
         self.load_manager(&keys);
         self.take(&keys, "apiVersion", |version| match version {
             API_VERSION => Ok(()),
@@ -214,6 +222,7 @@ impl<'a> Parser<'a> {
             makes_dead_letters: true,
             schema: None,
             storage: None,
+            write_buffer: None,
             load_manager: None,
         };
         self.objects.push(declared);

@@ -1,24 +1,16 @@
-//! Keys that the existing product's manifests have beside ours: what each means here, and what to do
-//! instead where one asks for something that there is not.
+//! Keys that the existing product's manifests have beside ours: what each means here.
 //!
 //! Law: from here on a manifest has one language. What is said in both names both lines.
 
 use super::parser::{Keys, Parser};
 use super::words::boolean;
-use super::{pairs, word};
 use crate::change::ConfigureStorage;
 use crate::manifest::live;
-use crate::manifest::node::NodeValue;
 use crate::{ObjectKey, Storage, StorageMode};
 use danube_core::intent::{Delivery, Persistence};
 use danube_core::schema::SubjectName;
 use std::collections::BTreeMap;
 
-/// Parts of a manifest that set up what is not set up this way, and what does the same work here.
-pub(in crate::manifest) const ABSENT: [(&str, &str); 1] = [(
-    "write_buffer",
-    "a write buffer has a password of its own, and is set up with danube ctl cluster write-buffer enable; leave it out",
-)];
 /// Where the log is stored beside the brokers' own disks: one of them.
 pub(super) const STORAGE: [&str; 2] = ["shared_fs", "object_store"];
 
@@ -26,19 +18,6 @@ pub(super) const STORAGE: [&str; 2] = ["shared_fs", "object_store"];
 pub(super) const TOPIC: [&str; 3] = ["dispatch_strategy", "schema_subject", "storage_mode"];
 
 impl<'a> Parser<'a> {
-    /// Refuses what is set up in vain. What is only switched off is as it should be.
-    pub(super) fn absent(&mut self, keys: &Keys<'a>) {
-        for (name, why) in ABSENT {
-            let Some((key, node)) = keys.pairs.get(name) else { continue };
-            let mut switches = pairs(node).into_iter().flatten();
-            let is_off = switches
-                .any(|(key, value)| word(key) == Some("enabled") && word(value) == Some("false"));
-            if node.value != NodeValue::Null && !is_off {
-                self.wrong(&key.at, name, why);
-            }
-        }
-    }
-
     /// How a topic delivers, under either name.
     pub(super) fn delivery(&mut self, keys: &Keys<'a>) -> Option<Delivery> {
         self.once(keys, "delivery", "dispatch_strategy");
@@ -56,7 +35,10 @@ impl<'a> Parser<'a> {
     pub(super) fn persistence(&mut self, keys: &Keys<'a>) -> Option<Persistence> {
         self.once(keys, "persistence", "storage_mode");
         let own = self.take(keys, "persistence", Persistence::parse);
-        own.or_else(|| self.take(keys, "storage_mode", Persistence::of_storage_mode))
+        own.or_else(|| match self.take(keys, "storage_mode", Persistence::of_storage_mode)? {
+            Persistence::WalShipped if self.has_write_buffer => Some(Persistence::WalBuffered),
+            level => Some(level),
+        })
     }
 
     /// Where the log is stored.

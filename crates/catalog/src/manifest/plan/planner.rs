@@ -7,9 +7,9 @@ use super::{
     subscription, template, topic,
 };
 use crate::change::{
-    ApplyStep, Change, ConfigureLoadManager, ConfigureStorage, DeleteBinding, DeleteNamespace,
-    DeleteRole, DeleteSchema, DeleteSubscription, DeleteTemplate, DeleteTopic, RemoveBroker,
-    RevokeSubject, Stamp,
+    ApplyStep, Change, ConfigureLoadManager, ConfigureStorage, ConfigureWriteBuffer, DeleteBinding,
+    DeleteNamespace, DeleteRole, DeleteSchema, DeleteSubscription, DeleteTemplate, DeleteTopic,
+    RemoveBroker, RevokeSubject, Stamp,
 };
 use crate::manifest::live::{fields, first, policy_fields, revision};
 use crate::manifest::{Declared, Manifest};
@@ -176,6 +176,7 @@ impl<'a> Planner<'a> {
             }
             ObjectKey::Tokens(_) | ObjectKey::Broker(_) => Ok(Work::default()),
             ObjectKey::Storage => Ok(storage(difference, self.options)),
+            ObjectKey::WriteBuffer => Ok(write_buffer(difference)),
             ObjectKey::LoadManager => Ok(load_manager(difference)),
         }
     }
@@ -349,6 +350,19 @@ fn storage(difference: &Difference<'_>, options: &Options) -> Work {
     work
 }
 
+/// What turns a write buffer on or off as a manifest declares it.
+fn write_buffer(difference: &Difference<'_>) -> Work {
+    let mut work = Work::default();
+    let buffer = difference.declared.write_buffer.as_deref().cloned();
+    if !difference.changes.is_empty() {
+        if buffer.is_none() {
+            work.warnings.push("topics with wal_buffered have wal_shipped from then on".to_owned());
+        }
+        work.changes.push(ConfigureWriteBuffer { buffer }.into());
+    }
+    work
+}
+
 /// What has the load manager work as a manifest declares it.
 fn load_manager(difference: &Difference<'_>) -> Work {
     let set = difference.declared.load_manager.clone().filter(|_| !difference.changes.is_empty());
@@ -379,6 +393,7 @@ fn removal(key: &ObjectKey, options: &Options) -> Change {
             RevokeSubject { subject: subject.clone(), super_admins: super_admins() }.into()
         }
         ObjectKey::Storage => ConfigureStorage { storage: None, force: options.force }.into(),
+        ObjectKey::WriteBuffer => ConfigureWriteBuffer { buffer: None }.into(),
         ObjectKey::LoadManager => ConfigureLoadManager { set: LoadManager::default() }.into(),
         ObjectKey::Broker(broker) => RemoveBroker { broker: *broker }.into(),
     }

@@ -68,7 +68,8 @@ fn every_key_that_has_meaning_here_is_taken() {
 const REFUSED: &[(&str, &str)] = &[
     ("shared_fs: {rot: /mnt/x}", "did you mean `root`?"),
     ("object_store: {root: b, options: {region: r}}", "backend"),
-    ("write_buffer: {enabled: true, endpoints: [redis://v:6379]}", "write-buffer enable"),
+    ("write_buffer: {enabled: true, endpoints: [v:6379]}", "such as redis://"),
+    ("write_buffer: {endpoints: [redis://v:6379]}", "has no `enabled`"),
     ("load_manager: {assignment_strategy: fast}", "weighted_load"),
     ("load_manager: {rebalancing: {check_interval_seconds: 0}}", "1 s to a year"),
     ("load_manger: {}", "did you mean `load_manager`?"),

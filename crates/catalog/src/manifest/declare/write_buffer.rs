@@ -1,0 +1,54 @@
+//! The key `write_buffer`, as the official product has it.
+//!
+//! Law: what a manifest leaves out there is as its profile has it.
+
+use super::parser::{Keys, Parser};
+use super::word;
+use super::words::{boolean, number, one_of};
+use crate::manifest::live;
+use crate::{ObjectKey, OnWaitTimeout, WriteBuffer};
+use danube_core::fault::Fault;
+
+pub(super) const KEY: &str = "write_buffer";
+const KEYS: [&str; 7] = [
+    "enabled",
+    "endpoints",
+    "profile",
+    "wait_replicas",
+    "wait_timeout_ms",
+    "on_wait_timeout",
+    // Means nothing here: a buffer keeps what the shared store lacks, however many files that is.
+    "max_cached_closed_segments",
+];
+
+impl<'a> Parser<'a> {
+    pub(super) fn write_buffer(&mut self, keys: &Keys<'a>) {
+        let Some((_, node)) = keys.pairs.get(KEY) else { return };
+        let Some(own) = self.keys(node, KEY, &KEYS) else { return };
+        let Some(is_enabled) = self.name(&own, "enabled", boolean) else { return };
+        let buffer = match is_enabled.then(|| self.buffer(&own)).transpose() {
+            Ok(buffer) => buffer,
+            Err(fault) => return self.wrong(&node.at, KEY, fault.message),
+        };
+        self.has_write_buffer = is_enabled;
+        let fields = live::write_buffer(buffer.as_ref());
+        self.declare(ObjectKey::WriteBuffer, &node.at, fields).write_buffer = buffer.map(Box::new);
+    }
+
+    fn buffer(&mut self, keys: &Keys<'a>) -> Result<WriteBuffer, Fault> {
+        // What is no word is no address either, and is refused as that.
+        let endpoints = self.list(keys, "endpoints").iter().map(|it| word(it).unwrap_or_default());
+        let profile = self.take(keys, "profile", |text| one_of(text, &["ha", "dev"]));
+        let of = WriteBuffer::of_profile(endpoints.map(str::to_owned).collect(), profile)?;
+        let on_wait_timeout = self.take(keys, "on_wait_timeout", OnWaitTimeout::parse);
+        let buffer = WriteBuffer {
+            wait_replicas: self.take(keys, "wait_replicas", number).unwrap_or(of.wait_replicas),
+            wait_timeout_ms: self
+                .take(keys, "wait_timeout_ms", number)
+                .unwrap_or(of.wait_timeout_ms),
+            on_wait_timeout: on_wait_timeout.unwrap_or(of.on_wait_timeout),
+            ..of
+        };
+        buffer.check().map(|()| buffer)
+    }
+}
