@@ -199,13 +199,6 @@ impl Broker {
             create_namespace(&meta, namespace).await?;
         }
         let disk = Arc::new(AwayDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
-        // Where all may stay, what is read is on its way back to this disk anyway.
-        if options.storage.local_bytes_max > 0 {
-            disk.cache_at(
-                options.data_dir.join("history.cache"),
-                options.storage.history_cache_bytes,
-            );
-        }
         let store = open_store(&options, &log_dir, incarnation, &disk, &mut progress)?;
         // First the log, then the catalog: a start that dies between the two is none of theirs.
         Started { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;

@@ -12,6 +12,7 @@ use crate::reconcile;
 use crate::schema::Schemas;
 use crate::storage::{self, Shipper};
 use crate::topics::Topics;
+use crate::wal;
 use danube_core::position::Rfc3339;
 use danube_core::{Incarnation, Offset, SubscriptionId, TopicId, WallMs};
 use danube_keys::TlsServer;
@@ -95,6 +96,7 @@ impl Context {
 
     /// Has the log stored where the catalog says, for as long as there is a broker.
     fn start_shipping(self: &Arc<Self>, disk: Option<Arc<AwayDisk>>) {
+        let retention = wal::start(self, disk.clone());
         if let Some(disk) = disk {
             // Older messages may be there only, and somebody may ask for them at once.
             let view = self.meta.view();
@@ -119,7 +121,7 @@ impl Context {
                 .brokers
                 .as_ref()
                 .map(|_| self.options.storage.journal_file_bytes / 2),
-            local_bytes_max: self.options.storage.local_bytes_max,
+            retention,
         };
         let shipping = tokio::spawn(shipper.run(move || {
             let context = context.upgrade()?;

@@ -44,6 +44,7 @@ mod tasks;
 mod topic;
 mod topics;
 mod traces;
+mod wal;
 
 pub use broker::{Broker, StartError, StopError};
 pub use danube_meta::{CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, FILE_NAME as CATALOG_FILE_NAME};
@@ -52,7 +53,7 @@ pub use logs::{LogLine, Logs};
 pub use metrics::{metrics_contract, metrics_page};
 pub use node::Addresses;
 pub use options::{
-    BrokerOptions, ClusterOptions, DispatchOptions, MetricsOptions, Policies, Quota,
+    BrokerOptions, ClusterOptions, ConfigFiles, DispatchOptions, MetricsOptions, Policies, Quota,
     SecurityOptions, StorageOptions,
 };
 pub use restore::{RestoreFailed, restore};

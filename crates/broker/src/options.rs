@@ -55,6 +55,17 @@ pub struct BrokerOptions {
     pub tracer: Option<Arc<BoxedTracer>>,
     /// The last lines of the log, which administrators may ask for.
     pub logs: Logs,
+    /// What it was started with, which they may ask for too.
+    pub config_files: Option<ConfigFiles>,
+}
+
+/// The configuration of a broker as files that it can be started with, without secrets.
+#[derive(Debug, Clone)]
+pub struct ConfigFiles {
+    /// As YAML.
+    pub yaml: String,
+    /// As JSON.
+    pub json: String,
 }
 
 /// Who is let in.
@@ -225,6 +236,7 @@ impl Default for BrokerOptions {
             metrics: MetricsOptions::default(),
             tracer: None,
             logs: Logs::default(),
+            config_files: None,
         }
     }
 }

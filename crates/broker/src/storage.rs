@@ -14,8 +14,8 @@ use danube_core::{Fault, NodeId};
 use danube_meta::Meta;
 use danube_store::{Bases, Cutter};
 use danube_tier::{
-    AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, OwnerError, Place,
-    PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, States, begin, watch,
+    AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, LocalRetention, OwnerError,
+    Place, PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, States, begin, watch,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -233,8 +233,8 @@ impl Shared {
         match self.disk.get().map(|disk| disk.count(dir)) {
             None | Some(Ok(0)) => Ok(()),
             Some(Ok(count)) => Err(Fault::precondition(format!(
-                "{count} files of older messages are in the present store only; start the broker with \
-                 storage.local_bytes_max 0 and room for them, and they come back"
+                "{count} files of older messages are in the present store only; they come back, given room, after \
+                 danube ctl cluster wal --clear-retention, and with storage.local_bytes_max 0"
             ))),
             Some(Err(error)) => {
                 Err(Fault::retry(format!("cannot list {}: {error}", dir.display())))
@@ -296,8 +296,8 @@ pub(crate) struct Shipper {
     pub meta: Meta,
     /// Where the journal is.
     pub dir: PathBuf,
-    /// Bytes of older messages that stay here; 0: all.
-    pub local_bytes_max: u64,
+    /// Which older messages stay here.
+    pub retention: watched::Receiver<LocalRetention>,
     /// In a cluster: the bytes after which a state is stored. What came since the last one is what a failover has to read.
     pub states_every: Option<u64>,
     /// Cuts the journal for a write buffer, from a frame on.
@@ -361,11 +361,7 @@ impl Shipper {
             shipping = shipping.with_states_every(bytes);
         }
         let shipping = match self.shared.disk.get() {
-            Some(disk) => {
-                let all = self.local_bytes_max == 0;
-                shipping
-                    .leaving(Arc::clone(disk), if all { u64::MAX } else { self.local_bytes_max })
-            }
+            Some(disk) => shipping.leaving(Arc::clone(disk), self.retention.clone()),
             None => shipping,
         };
         let (wanted, costs, states) = (shipping.wanted(), shipping.costs(), shipping.states());

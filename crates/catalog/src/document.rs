@@ -100,6 +100,8 @@ impl Catalog {
         }));
         let buffer = self.write_buffer().map(|buffer| render(&buffer.shown()));
         found.extend(buffer.map(|shown| ("/cluster/config/write_buffer".to_owned(), shown)));
+        let wal = Some(self.wal()).filter(|wal| !wal.is_default());
+        found.extend(wal.map(|wal| ("/cluster/config/wal".to_owned(), render(&wal))));
         let keyed = |node| format!("/cluster/register/{node}");
         found.extend(self.brokers().map(|(node, broker)| (keyed(node), render(broker))));
     }

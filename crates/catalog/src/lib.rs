@@ -36,6 +36,7 @@ mod tests;
 mod tombstones;
 mod topic;
 mod touched;
+mod wal;
 mod write_buffer;
 
 pub use applied::{
@@ -60,6 +61,7 @@ pub use topic::{
     Branch, CONSUMERS_MAX, Consumer, POLICIES_AHEAD_MAX, SchemaConfig, Subscription, Topic,
     TopicSchema, TopicSchemaRecord,
 };
+pub use wal::Wal;
 pub use write_buffer::{OnWaitTimeout, WriteBuffer};
 
 use crate::change::{Command, LEVEL, Outcome, TopicRef};
@@ -132,6 +134,7 @@ pub struct Catalog {
     write_buffer: Option<WriteBuffer>,
     brokers: Map<NodeId, Broker>,
     load_manager: Arc<LoadManager>,
+    wal: Wal,
     /// How many topics each broker owns; follows from `topics`.
     owned: Map<NodeId, u64>,
     touched: Touched,
@@ -167,6 +170,7 @@ impl Default for Catalog {
             write_buffer: None,
             brokers: Map::new_sync(),
             load_manager: Arc::default(),
+            wal: Wal::default(),
             owned: Map::new_sync(),
             touched: Touched::default(),
         }
@@ -370,6 +374,11 @@ impl Catalog {
     /// What was set for the load manager.
     pub fn load_manager(&self) -> &LoadManager {
         &self.load_manager
+    }
+
+    /// What was set for the log on each broker's own disk.
+    pub fn wal(&self) -> Wal {
+        self.wal
     }
 
     /// The subject called `name`, unless it has no version.

@@ -9,8 +9,8 @@ use super::applied::Applied;
 use super::namespace::limits_before_level_4;
 use super::touched::Touched;
 use super::{
-    Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Topic, WriteBuffer,
-    too_new,
+    Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Topic, Wal,
+    WriteBuffer, too_new,
 };
 use crate::change::LEVEL;
 use crate::security::Security;
@@ -65,6 +65,8 @@ struct Snapshot {
     // And for level 12.
     #[serde(default, skip_serializing_if = "LoadManager::is_default")]
     load_manager: LoadManager,
+    #[serde(default, skip_serializing_if = "Wal::is_default")]
+    wal: Wal,
 }
 
 /// The namespaces with `policies` instead of their own.
@@ -128,6 +130,7 @@ impl Catalog {
             write_buffer: self.write_buffer.clone(),
             brokers: self.brokers.clone(),
             load_manager: self.load_manager().clone(),
+            wal: self.wal,
         };
         serde_json::to_vec(&snapshot).expect("plain data with text keys is JSON")
     }
@@ -200,6 +203,7 @@ impl Catalog {
             write_buffer: read.write_buffer,
             brokers: read.brokers,
             load_manager: read.load_manager.into(),
+            wal: read.wal,
             owned: owned.into_iter().collect(),
         })
     }

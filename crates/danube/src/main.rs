@@ -94,7 +94,7 @@ fn main() -> ExitCode {
     complete::if_asked();
     do_without_huge_pages();
     use_all_descriptors();
-    let cli = Cli::parse();
+    let cli = Cli::parse_from(ctl::official_words(std::env::args_os()));
     let mut threads = tokio::runtime::Builder::new_multi_thread();
     if let Command::Start(_) | Command::Bench(_) = cli.command {
         threads.worker_threads(workers());

@@ -3,7 +3,7 @@
 use crate::operation::{Call, Op};
 use crate::overview::Overview;
 use crate::{
-    brokers, cluster, later, manifest, metadata, namespaces, schemas, security, tasks, templates,
+    brokers, cluster, manifest, metadata, namespaces, schemas, security, serve, tasks, templates,
     tier, topics,
 };
 use clap::{ArgMatches, Command};
@@ -104,6 +104,8 @@ pub static OPS: &[Op] = &[
     Op::of::<cluster::PromoteNode>(),
     Op::of::<cluster::RemoveNode>(),
     Op::of::<cluster::LoadManager>(),
+    Op::of::<cluster::Wal>(),
+    Op::of::<cluster::ExportConfig>(),
     Op::of::<cluster::UpgradeStatus>(),
     Op::of::<cluster::FinalizeUpgrade>(),
     Op::of::<cluster::storage::Status>(),
@@ -190,7 +192,7 @@ fn below(command: Command, noun: &str) -> Command {
         .arg_required_else_help(true)
         .subcommands(nouns)
         .subcommands(verbs.map(|verb| with_aliases(verb, noun)))
-        .subcommands(later::verbs(noun))
+        .subcommands(noun.is_empty().then(serve::verb))
 }
 
 /// The call that a command line with [`commands`] asks for.
@@ -198,7 +200,7 @@ fn below(command: Command, noun: &str) -> Command {
 /// # Errors
 /// What is wrong with it.
 pub fn find(matches: &ArgMatches) -> Result<Call, clap::Error> {
-    if let Some(refusal) = later::refusal(matches) {
+    if let Some(refusal) = serve::refusal(matches) {
         return Err(refusal);
     }
     let (mut words, mut last) = (Vec::new(), matches);
@@ -271,14 +273,9 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_not_yet_says_what_there_is() {
-        for (line, says) in [
-            (&["ctl", "cluster", "wal", "--clear-retention"][..], "topics configure"),
-            (&["ctl", "serve", "--mode", "ui"], "console"),
-        ] {
-            let error = parse(line).expect_err("not yet").to_string();
-            assert!(error.contains(says), "{error}");
-        }
+    fn what_is_not_needed_says_what_there_is() {
+        let error = parse(&["ctl", "serve", "--mode", "ui"]).expect_err("not needed").to_string();
+        assert!(error.contains("console"), "{error}");
     }
 
     #[test]

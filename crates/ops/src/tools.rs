@@ -89,6 +89,8 @@ const NAMED: &[Named] = &[
     (("cluster", "promote-node"), "promote_node", &[]),
     (("cluster", "remove-node"), "remove_node", &[]),
     (("cluster", "load-manager"), "configure_load_manager", &[]),
+    (("cluster", "wal"), "cluster_configure_wal", &[]),
+    (("cluster", "export-config"), "cluster_export_config", &[]),
     (("cluster", "upgrade-status"), "get_upgrade_status", &[]),
     (("cluster", "finalize-upgrade"), "finalize_upgrade", &[]),
     (("cluster storage", "status"), "get_storage_status", &[]),

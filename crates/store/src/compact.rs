@@ -128,7 +128,7 @@ impl Compactor {
 
     /// How long the background thread waits when nothing rings.
     pub(crate) fn patience(shared: &Shared) -> Duration {
-        match shared.options.sync_interval_ms {
+        match shared.tuned.sync_interval_ms() {
             0 => PATIENCE,
             ms => PATIENCE.min(Duration::from_millis(ms)),
         }

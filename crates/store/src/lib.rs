@@ -62,6 +62,7 @@ pub use format::frame::FRAME_PAYLOAD_MAX;
 pub use format::header::FORMAT_VERSION as JOURNAL_VERSION;
 pub use options::clock::{Clock, NoClock};
 pub use options::flush_times::{FLUSH_BOUNDS_US, FlushTimes};
+pub use options::tuning::Tuning;
 pub use options::{RecoveryProgress, StoreOptions, StoreStats};
 pub use segment::SEGMENT_VERSION;
 pub use shared::Appended;

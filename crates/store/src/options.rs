@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 pub(crate) mod clock;
 pub(crate) mod flush_times;
+pub(crate) mod tuning;
 
 /// Settings of a [`Store`](crate::Store). All of them have defaults except the directory and the
 /// incarnation.

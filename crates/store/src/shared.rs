@@ -10,6 +10,7 @@ use crate::format::directory::TopicPoint;
 use crate::format::header::{file_path, is_journal};
 use crate::options::StoreOptions;
 use crate::options::flush_times::FlushCounters;
+use crate::options::tuning::Tuned;
 use crate::shared::health::Health;
 use crate::shared::queue::{Queue, Refused};
 use crate::shared::waiting::Waits;
@@ -200,6 +201,8 @@ pub(crate) struct Counters {
 /// The common part.
 pub(crate) struct Shared {
     pub options: StoreOptions,
+    /// Holds instead of the options of the same names.
+    pub tuned: Tuned,
     pub disk: Arc<dyn Disk>,
     pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
     pub commands: Queue<Command>,

@@ -7,6 +7,7 @@ use crate::disk::{Disk, OsDisk};
 use crate::error::{AppendError, CloseError, Damage, OpenError, TendError};
 use crate::journal::room::keep_reserve;
 use crate::journal::writer::Writer;
+use crate::options::tuning::Tuning;
 use crate::options::{RecoveryProgress, StoreOptions, StoreStats};
 use crate::read::{READERS, Readers};
 use crate::recover::lock::DirLock;
@@ -253,6 +254,17 @@ impl Store {
         flush(&self.shared)
     }
 
+    /// Has these hold from now on.
+    pub fn tune(&self, tuning: Tuning) {
+        self.shared.tuned.set(&self.shared.options, tuning);
+        self.shared.wake.set();
+    }
+
+    /// Has the journal go on in a new file, unless the present one is empty.
+    pub fn rotate(&self) {
+        drop(self.shared.commands.push_always(Command::Roll));
+    }
+
     /// Counts and sizes.
     pub fn stats(&self) -> StoreStats {
         let Shared { topics, commands, files, counters, .. } = &*self.shared;
@@ -335,8 +347,7 @@ fn start(
     let readers = readers.collect::<io::Result<_>>()?;
     let (compactor, common) = (Arc::clone(compactor), Arc::clone(shared));
     let tend = move || {
-        let patience = Compactor::patience(&common);
-        while common.wake.wait(patience) {
+        while common.wake.wait(Compactor::patience(&common)) {
             if let Err(error) = compactor.lock().round() {
                 tracing::warn!(%error, "background work on the log stopped");
             }

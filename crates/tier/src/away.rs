@@ -8,6 +8,7 @@
 //! Law: a file leaves once what stands in its place is durable. A store that does not answer is no damage.
 
 mod cache;
+pub(crate) mod room;
 
 use crate::place::Store;
 use bytes::Bytes;
@@ -162,32 +163,6 @@ impl AwayDisk {
         self.disk.rename(&temporary, path)?;
         self.disk.sync_dir(path.parent().unwrap_or(path))?;
         self.disk.remove(&note_path(path)).map(|()| true)
-    }
-
-    /// Has `files` leave, each with the object that has it and its bytes, until so many bytes of them are here at most.
-    /// Those that were compacted go first, as they are the oldest.
-    /// Where all may stay, those that left come back.
-    ///
-    /// # Errors
-    /// As the disk or the store says; what was done by then is done.
-    pub fn make_room(&self, files: Vec<(PathBuf, String, u64)>, bytes_max: u64) -> io::Result<()> {
-        let Some(_alone) = self.making_room.try_lock() else { return Ok(()) };
-        if bytes_max == u64::MAX {
-            return files.iter().try_for_each(|(path, ..)| self.come_back(path).map(drop));
-        }
-        let mut here: Vec<_> =
-            files.into_iter().filter(|(path, ..)| self.disk.open(path).is_ok()).collect();
-        let mut bytes: u64 = here.iter().map(|(.., len)| len).sum();
-        here.sort();
-        for (path, object, len) in here {
-            if bytes <= bytes_max {
-                break;
-            }
-            if self.leave(&path, &object)? {
-                bytes -= len;
-            }
-        }
-        Ok(())
     }
 
     fn note(&self, path: &Path) -> io::Result<Note> {

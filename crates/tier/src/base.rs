@@ -3,17 +3,18 @@
 //! Law: a state is stored once all that it names is there. What no state names is deleted, once that has been so for a
 //! while: somebody may still read by an earlier one.
 
+use crate::away::room::StoredFile;
 use crate::objects::{
     DATA, Kind, LOGS, PAUSE, STATES, State, data, entry, open, put, random, seal_up, state,
     state_of,
 };
 use crate::place::Store;
+use danube_core::WallMs;
 use danube_store::{Base, BaseFile};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, MultipartUpload, ObjectMeta, ObjectStoreExt};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -31,8 +32,7 @@ pub(crate) struct Stored {
     pub bytes: u64,
     /// Log sequence number of the first frame that is not in these files.
     pub lsn: u64,
-    /// The files, each with the object that has it, and its bytes.
-    pub files: Vec<(PathBuf, String, u64)>,
+    pub files: Vec<StoredFile>,
 }
 
 /// Stores the files of `base` that are not `there`, then the state of log `run` before its object `next`. It goes on
@@ -69,8 +69,13 @@ pub(crate) async fn store(
     let state =
         State { from, files, checkpoint: base.checkpoint.clone().into(), beside: beside.into() };
     let (lsn, end) = (base.lsn, base.end);
-    let here =
-        base.files.iter().map(|it| (it.path.clone(), data(it).to_string(), it.len)).collect();
+    let stored = |file: &BaseFile| StoredFile {
+        path: file.path.clone(),
+        object: data(file).to_string(),
+        len: file.len,
+        newest: base.newest.get(&file.number).copied().unwrap_or(WallMs(0)),
+    };
+    let here = base.files.iter().map(stored).collect();
     drop(base);
     // A restore takes the newest state, and nothing of an earlier log. One that came before the journal that it goes on with
     // would hide what an earlier log has acknowledged.

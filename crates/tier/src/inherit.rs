@@ -36,6 +36,12 @@ impl States {
     pub async fn inherit(self) -> Inheritance {
         Inheritance { _no_deleting: Arc::clone(&self.deleting).read_owned().await, states: self }
     }
+
+    /// Has a state stored soon, though nothing was written: it names files that were sealed since.
+    pub fn refresh(&self) {
+        // If somebody has asked already, that will do.
+        let _ = self.wanted.try_send(oneshot::channel().0);
+    }
 }
 
 impl Inheritance {

@@ -23,6 +23,7 @@ mod sweep;
 mod watched;
 
 pub use away::AwayDisk;
+pub use away::room::LocalRetention;
 pub use buffer::{Buffer, BufferError, Buffering};
 pub use cost::{Cost, Costs};
 pub use inherit::{Inheritance, States};

@@ -8,6 +8,7 @@
 //! Law: what the journal may let go of is in the store; what is called safe can be restored from there.
 
 use crate::away::AwayDisk;
+use crate::away::room::{LocalRetention, StoredFile};
 use crate::base::{self, Stored};
 use crate::cost::Costs;
 use crate::inherit::States;
@@ -141,8 +142,8 @@ pub struct Shipping {
     state_wanted: mpsc::Receiver<oneshot::Sender<()>>,
     /// Who waits for the state that is next, or under way.
     state_awaited: Option<oneshot::Sender<()>>,
-    /// The disk that files may leave, and the bytes of them that stay.
-    away: Option<(Arc<AwayDisk>, u64)>,
+    /// Those that the newest stored state names.
+    files: watch::Sender<Vec<StoredFile>>,
     /// How far the objects have the journal, also while no restore could begin.
     journal_end: watch::Sender<u64>,
     shipped: Shipped,
@@ -178,7 +179,7 @@ impl Shipping {
             begins_again: None,
             since: (0, None),
             states_every: STATE_BYTES,
-            away: None,
+            files: watch::Sender::default(),
             journal_end: watch::Sender::new(0),
             shipped: Shipped::default(),
             told,
@@ -193,11 +194,17 @@ impl Shipping {
         Shipping { states_every: bytes, ..self }
     }
 
-    /// Has files leave `disk` that the store has, until so many bytes are left; they are read from there then.
+    /// Has files leave `disk` that the store has and `retention` does not keep; they are read from there then.
     #[must_use]
-    pub fn leaving(self, disk: Arc<AwayDisk>, bytes_max: u64) -> Shipping {
+    pub fn leaving(
+        self,
+        disk: Arc<AwayDisk>,
+        retention: watch::Receiver<LocalRetention>,
+    ) -> Shipping {
         disk.serve_from(self.store.clone());
-        Shipping { away: Some((disk, bytes_max)), ..self }
+        // It ends with this.
+        tokio::spawn(disk.keep_room(self.files.subscribe(), retention));
+        self
     }
 
     /// To be rung by who waits for what was written.
@@ -447,13 +454,7 @@ impl Shipping {
                 }))
             }
             Work::Stored(Stored { there, bytes, lsn, files }) => {
-                if let Some((disk, bytes_max)) = self.away.clone() {
-                    drop(tokio::task::spawn_blocking(move || {
-                        if let Err(error) = disk.make_room(files, bytes_max) {
-                            tracing::warn!(%error, "files of the log that the store has cannot leave the disk");
-                        }
-                    }));
-                }
+                self.files.send_replace(files);
                 self.there = Some(there);
                 self.state_awaited.take().map(|asker| asker.send(()));
                 // What was sealed before this log began is in no object of it.

@@ -7,7 +7,8 @@ use danube_core::{Epoch, Incarnation, Offset, TopicId, WalSyncMode};
 use danube_store::disk::OsDisk;
 use danube_store::{AppendError, ReadLimit, Store, StoreOptions, TopicLog};
 use danube_tier::{
-    AwayDisk, Owner, OwnerError, Place, RestoreError, ShipError, Shipped, Shipping, begin, restore,
+    AwayDisk, LocalRetention, Owner, OwnerError, Place, RestoreError, ShipError, Shipped, Shipping,
+    begin, restore,
 };
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -330,7 +331,9 @@ async fn history_that_left_the_disk_is_read_compacted_and_restored_as_if_it_had_
         let run = begin(&shared, &at, here.path(), 1).await.expect("it is its own");
         let (tell, mut told) = watch::channel(Shipped::default());
         let shipping = Shipping::new(Arc::clone(&shared), run, Arc::new(|_| Some(vec![])), tell);
-        let shipping = shipping.with_states_every(200_000).leaving(Arc::clone(&disk), 100_000);
+        let (_says, retention) =
+            watch::channel(LocalRetention { bytes_max: Some(100_000), since: None });
+        let shipping = shipping.with_states_every(200_000).leaving(Arc::clone(&disk), retention);
         let shipping = tokio::spawn(shipping.run(store.cutter(), store.bases()));
         for number in 0..900 {
             let topic = 1 + number % 7;
@@ -357,6 +360,60 @@ async fn history_that_left_the_disk_is_read_compacted_and_restored_as_if_it_had_
     let new = open_restored(there.path(), 9, &shared);
     for (topic, written) in all {
         assert!(texts(&new.topic(TopicId(topic), Epoch(2))).await == written, "topic {topic}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_file_of_an_idle_log_leaves_the_disk_once_it_is_closed_and_old() {
+    /// The time at which every message is written.
+    #[derive(Debug)]
+    struct Noon;
+    impl danube_store::Clock for Noon {
+        fn wall(&self) -> danube_core::WallMs {
+            danube_core::WallMs(12)
+        }
+        fn tick(&self) -> danube_core::Tick {
+            danube_core::Tick(0)
+        }
+    }
+    let (here, shared) = (dir(), dir());
+    let (at, shared) = place(shared.path());
+    let disk = Arc::new(AwayDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
+    let options =
+        StoreOptions { clock: Arc::new(Noon), ..StoreOptions::new(here.path(), Incarnation(1)) };
+    let store = Store::open_on(Arc::clone(&disk) as _, options, &mut |_| {}).expect("opens");
+    let run = begin(&shared, &at, here.path(), 1).await.expect("it is its own");
+    let (tell, mut told) = watch::channel(Shipped::default());
+    let (says, retention) = watch::channel(LocalRetention::default());
+    let shipping = Shipping::new(shared, run, Arc::new(|_| Some(vec![])), tell);
+    let shipping = shipping.leaving(Arc::clone(&disk), retention);
+    let states = shipping.states();
+    let _shipping = tokio::spawn(shipping.run(store.cutter(), store.bases()));
+    let log = store.topic(TopicId(1), Epoch(1));
+    publish(&log, "only".into()).await;
+    arrived(&mut told, 1).await;
+    store.rotate();
+    store.settle();
+    let begun = std::time::Instant::now();
+    let is_patient = || assert!(begun.elapsed().as_secs() < 60, "it waited in vain");
+    while store.stats().files_sealed == 0 {
+        store.tend().expect("tends");
+        is_patient();
+    }
+    let newest: Vec<_> =
+        store.bases().take().expect("taken").newest.values().map(|it| it.0).collect();
+    assert_eq!(newest, [12]);
+    states.refresh();
+    for (since, away) in [(Some(13), 1), (None, 0)] {
+        says.send_replace(LocalRetention {
+            bytes_max: None,
+            since: since.map(danube_core::WallMs),
+        });
+        while disk.count(here.path()).expect("lists") != away {
+            tokio::task::yield_now().await;
+            is_patient();
+        }
+        assert_eq!(texts(&log).await, ["only"]);
     }
 }
 

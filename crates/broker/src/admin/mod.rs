@@ -9,6 +9,7 @@ mod apply;
 mod balance;
 mod branch_topic;
 mod cluster;
+mod config;
 mod configure_topic;
 mod connections;
 mod create_topic;
@@ -17,7 +18,6 @@ mod describe_cluster;
 mod describe_topic;
 mod desired_state;
 mod documents;
-mod elsewhere;
 mod explain;
 mod explain_stall;
 mod failure_policy;
@@ -91,9 +91,9 @@ impl ClusterAdmin for Admin {
     attributed!("ClusterAdmin", configure_object_store, storage::configure_object_store, proto::ConfigureObjectStoreRequest => proto::ConfigureObjectStoreResponse);
     unary!("ClusterAdmin", get_object_store_config, storage::object_store, proto::Empty => proto::GetObjectStoreConfigResponse);
     attributed!("ClusterAdmin", configure_write_buffer, write_buffer::configure, proto::ConfigureWriteBufferRequest => proto::ConfigureWriteBufferResponse);
-    unary!("ClusterAdmin", configure_wal_retention, elsewhere::wal, proto::ConfigureWalRetentionRequest => proto::ConfigureWalRetentionResponse);
+    attributed!("ClusterAdmin", configure_wal_retention, config::wal, proto::ConfigureWalRetentionRequest => proto::ConfigureWalRetentionResponse);
     attributed!("ClusterAdmin", configure_load_manager, balance::configure, proto::ConfigureLoadManagerRequest => proto::ConfigureLoadManagerResponse);
-    unary!("ClusterAdmin", export_cluster_config, elsewhere::export, proto::ExportClusterConfigRequest => proto::ExportClusterConfigResponse);
+    unary!("ClusterAdmin", export_cluster_config, config::export, proto::ExportClusterConfigRequest => proto::ExportClusterConfigResponse);
     attributed!("ClusterAdmin", plan_desired_state, desired_state::plan, proto::PlanDesiredStateRequest => proto::PlanDesiredStateResponse);
     attributed!("ClusterAdmin", apply_desired_state, desired_state::apply, proto::ApplyDesiredStateRequest => proto::ApplyDesiredStateResponse);
 }

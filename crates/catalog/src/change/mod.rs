@@ -21,6 +21,7 @@ mod configure_load_manager;
 mod configure_storage;
 mod configure_topic;
 mod configure_topic_schema;
+mod configure_wal;
 mod configure_write_buffer;
 mod create_binding;
 mod create_namespace;
@@ -72,6 +73,7 @@ pub use configure_load_manager::ConfigureLoadManager;
 pub use configure_storage::ConfigureStorage;
 pub use configure_topic::ConfigureTopic;
 pub use configure_topic_schema::ConfigureTopicSchema;
+pub use configure_wal::ConfigureWal;
 pub use configure_write_buffer::ConfigureWriteBuffer;
 pub use create_binding::CreateBinding;
 pub use create_namespace::CreateNamespace;
@@ -302,6 +304,8 @@ pub enum Change {
     CancelTree(CancelTree),
     /// Says that the log may have the steps of tasks. Level 13.
     UseTasks(UseTasks),
+    /// Says how brokers keep the log on their own disks. Level 14.
+    ConfigureWal(ConfigureWal),
 }
 
 impl Change {
@@ -384,6 +388,7 @@ impl Change {
             | Change::FinalizeUpgrade(_)
             | Change::RemoveBroker(_) => 11,
             Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
+            Change::ConfigureWal(_) => 14,
             Change::CancelTree(change) if change.keeps_expired => 14,
             Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
@@ -435,6 +440,7 @@ impl Change {
             Change::UseTasks(_) => use_tasks::OUTCOMES,
             Change::CancelTree(_) => cancel_tree::OUTCOMES,
             Change::SetBrokerBusy(_) => set_broker_busy::OUTCOMES,
+            Change::ConfigureWal(_) => configure_wal::OUTCOMES,
             Change::ConfigureLoadManager(_) => configure_load_manager::OUTCOMES,
             Change::FinalizeUpgrade(_) => finalize_upgrade::OUTCOMES,
             Change::ForceMove(_) => force_move::OUTCOMES,
@@ -505,9 +511,9 @@ impl Change {
             Change::ForceMove(change) => Some(ObjectKey::Broker(change.broker)),
             Change::SetBrokerState(change) => Some(ObjectKey::Broker(change.broker)),
             Change::RemoveBroker(change) => Some(ObjectKey::Broker(change.broker)),
-            Change::ConfigureStorage(_) | Change::ConfigureWriteBuffer(_) => {
-                Some(ObjectKey::Storage)
-            }
+            Change::ConfigureStorage(_)
+            | Change::ConfigureWriteBuffer(_)
+            | Change::ConfigureWal(_) => Some(ObjectKey::Storage),
         }
     }
 
@@ -558,6 +564,7 @@ impl Change {
             Change::UseTasks(change) => change.apply(catalog, stamp),
             Change::CancelTree(change) => change.apply(catalog, stamp),
             Change::SetBrokerBusy(change) => change.apply(catalog, stamp),
+            Change::ConfigureWal(change) => change.apply(catalog, stamp),
             Change::ConfigureLoadManager(change) => change.apply(catalog, stamp),
             Change::FinalizeUpgrade(change) => change.apply(catalog, stamp),
             Change::ForceMove(change) => change.apply(catalog, stamp),
@@ -630,6 +637,7 @@ change_from!(
     SetBrokerBusy,
     CancelTree,
     UseTasks,
+    ConfigureWal,
     RemoveBroker
 );
 

@@ -4,7 +4,8 @@
 //! them or in none. It checks no value; that is done once, on the merged result.
 
 use super::hidden::Hidden;
-use danube_broker::BrokerOptions;
+use crate::yaml;
+use danube_broker::{BrokerOptions, ConfigFiles};
 use figment::value::{Dict, Map};
 use figment::{Metadata, Profile, Provider};
 use serde::{Deserialize, Serialize};
@@ -82,6 +83,21 @@ pub struct Layer {
     pub policies: PoliciesLayer,
     /// What `/metrics` shows.
     pub metrics: MetricsLayer,
+}
+
+impl Layer {
+    /// Files that say the same but for secrets.
+    pub fn files(&self) -> ConfigFiles {
+        const HEAD: &str = "# For danube start --config-file. Secrets are left out, and so is all that the catalog has.\n";
+        let mut shown = Layer { cluster_secret: None, ..self.clone() };
+        shown.auth.jwt.secret_key = None;
+        // It went through serde on its way here.
+        let document = serde_json::to_value(shown).unwrap_or_default();
+        ConfigFiles {
+            yaml: format!("{HEAD}{}", yaml::write(&document)),
+            json: format!("{document:#}\n"),
+        }
+    }
 }
 
 macro_rules! section {

@@ -45,6 +45,7 @@ pub fn unknown_level(directives: &str) -> Option<&str> {
 pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let layer: Layer = figment.extract().expect("every source is a layer");
     let check = Check { figment };
+    let config_files = Some(layer.files());
     let broker_addr = check.address("broker_addr", &given(layer.broker_addr))?;
     let cluster = check.cluster(
         layer.mode.as_deref(),
@@ -123,6 +124,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         security,
         tracer: None,
         logs: Logs::default(),
+        config_files,
         metrics: MetricsOptions {
             topics_max: check.series("metrics.topics_max", given(layer.metrics.topics_max))?,
             subscriptions_max: check

@@ -39,7 +39,8 @@ fn in_file(text: &str, expected: Expect) {
 #[test]
 fn without_anything_the_defaults_hold() {
     let settings = load(&Flags::default(), &[]).expect("defaults are fine");
-    assert_eq!(format!("{:?}", settings.broker), format!("{:?}", BrokerOptions::default()));
+    let broker = BrokerOptions { config_files: None, ..settings.broker };
+    assert_eq!(format!("{broker:?}"), format!("{:?}", BrokerOptions::default()));
     assert_eq!(settings.log_format, LogFormat::Text);
 }
 
@@ -318,4 +319,16 @@ fn a_host_name_is_an_address_and_port_0_may_repeat() {
     };
     let broker = load(&flags, &[]).expect("well formed").broker;
     assert!(broker.broker_addr.ip().is_loopback());
+}
+
+#[test]
+fn no_secret_is_exported() {
+    let secret = || Some(Hidden::from("hunter2".to_owned()));
+    let mut layer = Layer { cluster_secret: secret(), ..Layer::default() };
+    layer.auth.jwt.secret_key = secret();
+    layer.auth.mode = Some("tls".into());
+    let files = layer.files();
+    for text in [files.yaml, files.json] {
+        assert!(text.contains("tls") && !text.contains("hunter2"), "{text}");
+    }
 }

@@ -19,6 +19,8 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use context::{Context, Contexts};
 use danube_ops::{Reply, Session};
+use std::ffi::OsString;
+use std::path::PathBuf;
 
 /// What every verb takes.
 #[derive(Debug, Args)]
@@ -43,8 +45,30 @@ struct Common {
         global = true
     )]
     watch: Option<u64>,
+    /// Where the result is written instead; see [`official_words`].
+    #[arg(long, hide = true, global = true, conflicts_with = "watch")]
+    output_file: Option<PathBuf>,
     #[command(flatten)]
     security: Administration,
+}
+
+/// The words of a command line, in which `--output` of `cluster export-config` may name a file, as the official command has it.
+/// Everywhere else it names a format.
+pub fn official_words(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut words: Vec<OsString> = words.collect();
+    let verb = words.windows(2).position(|pair| pair[0] == "cluster" && pair[1] == "export-config");
+    let is_file = |value: &str| <Format as clap::ValueEnum>::from_str(value, false).is_err();
+    for at in verb.unwrap_or(words.len())..words.len() {
+        let word = words[at].to_string_lossy().into_owned();
+        match (word.strip_prefix("--output="), words.get(at + 1)) {
+            (Some(file), _) if is_file(file) => words[at] = format!("--output-file={file}").into(),
+            (None, Some(next)) if word == "--output" && is_file(&next.to_string_lossy()) => {
+                words[at] = "--output-file".into();
+            }
+            _ => {}
+        }
+    }
+    words
 }
 
 /// What was typed, and is not from the environment.
@@ -185,7 +209,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         return Err(watch::refused());
     }
     let Arguments { common, typed, what } = arguments;
-    let (format, watch) = (common.output, common.watch);
+    let (format, watch, file) = (common.output, common.watch, common.output_file.clone());
     let matches = match what {
         What::Context(context) => return context::run(context, typed.security, format),
         What::Tokens(tokens) => return tokens::run(tokens, &common.security.0, format),
@@ -210,7 +234,12 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     }
     call.warning().as_deref().map_or(Ok(()), ask::agree)?;
     let Reply { data, text, notes, partial, refused, pending, .. } = call.run(&session).await?;
-    output::print(format, &data, &text)?;
+    match file {
+        Some(file) => std::fs::write(&file, text + "\n").map_err(|error| {
+            Failure::usage(format!("cannot write `{}`: {error}", file.display()))
+        })?,
+        None => output::print(format, &data, &text)?,
+    }
     for note in notes {
         tell!("note: {note}");
     }

@@ -21,6 +21,29 @@ fn a_running_broker_has_its_file_and_flags_win_over_it() {
 }
 
 #[test]
+fn what_a_broker_exports_starts_another_like_it() {
+    let own = file("bootstrap_namespaces: [agents]\nstorage: {sync_interval_ms: 77}\n");
+    let node = Node::start_with(&["--config-file", &own.path().display().to_string()]);
+    let export = |node: &Node, flags: &[&str]| {
+        danube(
+            &[&["ctl", "--endpoint", &node.addresses().admin, "cluster", "export-config"], flags]
+                .concat(),
+        )
+    };
+    for format in ["yaml", "json"] {
+        let exported = file("");
+        let path = exported.path().display().to_string();
+        let run = export(&node, &["--format", format, "--output", &path]);
+        assert_eq!((run.code, run.stdout.as_str()), (0, ""), "{run:?}");
+        let again = export(&Node::start_with(&["--config-file", &path]), &[]).stdout;
+        assert!(again.contains("sync_interval_ms: 77") && again.contains("- agents"), "{again}");
+    }
+    assert!(export(&node, &["--output", "json"]).stdout.contains("\"format\""));
+    let other = export(&node, &["--broker-id", "77"]);
+    assert!(other.code != 0 && other.stderr.contains("--endpoint"), "{other:?}");
+}
+
+#[test]
 fn the_endpoint_of_ctl_may_come_from_the_environment() {
     let node = Node::start();
     let environment = [("DANUBE_ADMIN_ENDPOINT", node.addresses().admin.as_str())];

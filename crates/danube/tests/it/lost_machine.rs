@@ -58,6 +58,12 @@ fn wait_until_shipped(node: &Node) {
     });
 }
 
+/// Files of the log in the data directory `data` that are in the store only.
+fn files_away(data: &Path) -> usize {
+    let names = std::fs::read_dir(data.join("wal")).expect("lists").flatten().map(|it| it.path());
+    names.filter(|path| path.extension().is_some_and(|end| end == "away")).count()
+}
+
 fn shared() -> (TempDir, String) {
     let dir = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}", dir.path().display());
@@ -211,11 +217,8 @@ async fn history_that_only_the_store_has_is_read_and_keeps_the_log_there() {
         ["topics", "peek", "/default/ledger", "--from", "earliest", "-n", "1", "--output", "json"];
     block_in_place(|| {
         store_in(&node, dir.path());
-        let wal = node.data_dir().join("wal");
-        let away = || {
-            let names = std::fs::read_dir(&wal).expect("lists").flatten().map(|entry| entry.path());
-            names.filter(|path| path.extension().is_some_and(|end| end == "away")).count()
-        };
+        let data = node.data_dir().to_owned();
+        let away = || files_away(&data);
         wait_until(&node, "files have left", |_| away() > 0);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"), "it is read from the store");
         let no = ctl(&node, &["cluster", "storage", "local", "--force"]);
@@ -227,6 +230,42 @@ async fn history_that_only_the_store_has_is_read_and_keeps_the_log_there() {
         wait_until(&node, "files are back", |_| away() == 0);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"));
         ctl_ok(&node, &["cluster", "storage", "local", "--force"]);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn how_much_stays_on_the_disk_is_said_while_the_broker_runs() {
+    let (dir, _) = shared();
+    let mut node = block_in_place(Node::start);
+    let wal = |node: &Node, flags: &[&str]| ctl_ok(node, &[&["cluster", "wal"], flags].concat());
+    block_in_place(|| {
+        let no =
+            ctl(&node, &["cluster", "wal", "--rotate-max-bytes", "7", "--rotate-max-hours", "1"]);
+        assert!(no.code != 0 && no.stderr.contains("give 1048576 to"), "{no:?}");
+        wal(&node, &["--rotate-max-bytes", "1048576"]);
+        let told = wal(&node, &["--retention-size-mb", "1"]);
+        for line in ["rotate_max_bytes: 1048576", "rotate_max_hours: not set", "there is none"] {
+            assert!(told.contains(line), "{told}");
+        }
+        ctl_ok(&node, &["topics", "create", "/default/ledger", "--intent", "audit_log"]);
+    });
+    let text = "x".repeat(200_000);
+    for number in 0..30 {
+        publish(&node, "/default/ledger", &format!("{number} {text}")).await.expect("published");
+    }
+    let peek = ["topics", "peek", "/default/ledger", "--from", "earliest", "-n", "1"];
+    block_in_place(|| {
+        let data = node.data_dir().to_owned();
+        // It is in the catalog.
+        node.terminate();
+        node.restart();
+        store_in(&node, dir.path());
+        wait_until(&node, "files have left", |_| files_away(&data) > 1);
+        assert!(ctl_ok(&node, &peek).contains("0 xxx"), "it is read from the store");
+        let told = wal(&node, &["--clear-retention"]);
+        assert!(told.contains("size_mb: not set") && told.contains("1048576"), "{told}");
+        wait_until(&node, "files are back", |_| files_away(&data) == 0);
+        assert!(!wal(&node, &["--rotate-max-bytes", "0"]).contains("1048576"));
     });
 }
 

@@ -1,15 +1,13 @@
 //! `cluster load-manager`.
 
+use super::Settings;
 use crate::channel::{self, call};
 use crate::error::OpError;
-use crate::operation::{Operation, Output, Spec};
+use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::{PROFILES, STRATEGIES};
 use danube_wire::proto::danube_admin::ConfigureLoadManagerRequest;
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_json::{Map, Value};
 
 /// Say what a broker's load is and whether topics move by it, and print what holds; what is not said stays as it is
 #[derive(Debug, clap::Args)]
@@ -49,15 +47,8 @@ pub struct LoadManager {
     replace_blacklist: bool,
 }
 
-/// What holds.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct Managed {
-    /// By name.
-    settings: Map<String, Value>,
-}
-
 impl Operation for LoadManager {
-    type Output = Managed;
+    type Output = Settings;
     const SPEC: Spec = Spec {
         path: ("cluster", "load-manager"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureLoadManager"),
@@ -65,7 +56,7 @@ impl Operation for LoadManager {
         example: "--rebalance true --profile conservative",
     };
 
-    async fn run(self, session: &Session) -> Result<Managed, OpError> {
+    async fn run(self, session: &Session) -> Result<Settings, OpError> {
         let request = session.request(ConfigureLoadManagerRequest {
             assignment_strategy: self.assignment_strategy,
             load_report_interval_seconds: self.load_report_interval_seconds,
@@ -82,18 +73,6 @@ impl Operation for LoadManager {
         let told = call(session.cluster().await?.configure_load_manager(request)).await;
         let told =
             told.map_err(|status| channel::error("the load manager stays as it is", &status))?;
-        // The official broker answers with a sentence.
-        let sentence = |_| Map::from_iter([("message".to_owned(), told.message.clone().into())]);
-        Ok(Managed { settings: serde_json::from_str(&told.message).unwrap_or_else(sentence) })
-    }
-}
-
-impl Output for Managed {
-    fn text(&self) -> String {
-        let line = |(name, value): (&String, &Value)| match value {
-            Value::String(word) => format!("{name}: {word}"),
-            other => format!("{name}: {other}"),
-        };
-        self.settings.iter().map(line).collect::<Vec<_>>().join("\n")
+        Ok(Settings::of(&told.message))
     }
 }

@@ -1,6 +1,7 @@
 //! Operations on the cluster: one file per verb.
 
 mod add_node;
+mod export_config;
 mod finalize_upgrade;
 mod load_manager;
 mod promote_node;
@@ -8,23 +9,56 @@ mod remove_node;
 mod status;
 pub mod storage;
 mod upgrade_status;
+mod wal;
 pub mod write_buffer;
 
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::operation::Output;
 use crate::session::Session;
 use danube_wire::proto::control::{DescribeClusterRequest, DescribeClusterResponse};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 
 pub use add_node::AddNode;
+pub use export_config::ExportConfig;
 pub use finalize_upgrade::FinalizeUpgrade;
 pub use load_manager::LoadManager;
 pub use promote_node::PromoteNode;
 pub use remove_node::RemoveNode;
 pub use status::Status;
 pub use upgrade_status::UpgradeStatus;
+pub use wal::Wal;
 
 /// Everything that a broker tells of its cluster.
 pub(crate) async fn describe(session: &Session) -> Result<DescribeClusterResponse, OpError> {
     let told = call(session.control().await?.describe_cluster(DescribeClusterRequest {})).await;
     told.map_err(|status| channel::error("the cluster cannot be described", &status))
+}
+
+/// What holds.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Settings {
+    /// By name.
+    settings: Map<String, Value>,
+}
+
+impl Settings {
+    /// Ours answer with a document, the official broker with a sentence.
+    fn of(message: &str) -> Settings {
+        let sentence = |_| Map::from_iter([("message".to_owned(), message.into())]);
+        Settings { settings: serde_json::from_str(message).unwrap_or_else(sentence) }
+    }
+}
+
+impl Output for Settings {
+    fn text(&self) -> String {
+        let line = |(name, value): (&String, &Value)| match value {
+            Value::String(word) => format!("{name}: {word}"),
+            Value::Null => format!("{name}: not set"),
+            other => format!("{name}: {other}"),
+        };
+        self.settings.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
 }

@@ -8,7 +8,9 @@ use crate::disk::{DiskFile, read_new_available};
 use crate::error::TendError;
 use crate::format::header::is_inherited;
 use crate::shared::Shared;
+use danube_core::WallMs;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -32,6 +34,8 @@ pub struct Base {
     pub end: u64,
     /// The sealed files.
     pub files: Vec<BaseFile>,
+    /// By the number of each file that has messages, when the newest of them was written.
+    pub newest: BTreeMap<u64, WallMs>,
 }
 
 /// A sealed file of a [`Base`].
@@ -82,7 +86,12 @@ impl Bases {
         let end = super::flush(&shared)?;
         shared.lent.lock().extend(files.iter().map(|file| file.number));
         let lsn = checkpoint.journal_lsn;
-        Ok(Base { shared, checkpoint: encode(&checkpoint), lsn, end, files })
+        let mut newest = BTreeMap::new();
+        for extent in checkpoint.topics.values().flat_map(|topic| &topic.extents) {
+            let known = newest.entry(extent.file).or_insert(WallMs(0));
+            *known = WallMs(extent.last_time).max(*known);
+        }
+        Ok(Base { shared, checkpoint: encode(&checkpoint), lsn, end, files, newest })
     }
 }
 

@@ -77,9 +77,8 @@ impl Pace {
     pub(super) fn sync_if_due(&mut self) -> Result<(), TendError> {
         let options = &self.shared.options;
         let now = options.clock.tick().0;
-        let due = options.sync_interval_ms > 0
-            && now >= self.synced_at.saturating_add(options.sync_interval_ms);
-        if due {
+        let interval_ms = self.shared.tuned.sync_interval_ms();
+        if interval_ms > 0 && now >= self.synced_at.saturating_add(interval_ms) {
             self.synced_at = now;
             if self.shared.unsynced.load(Acquire) {
                 match options.background {

@@ -54,7 +54,7 @@ impl Compactor {
         }
         let len = disk.open(path).and_then(|file| file.len());
         let spare = spare_path(&options.dir, sequence);
-        let whole = len.is_ok_and(|len| len >= options.file_bytes_max);
+        let whole = len.is_ok_and(|len| len >= self.shared.tuned.file_bytes_max());
         (whole && disk.rename(path, &spare).is_ok()).then_some(spare)
     }
 
@@ -84,7 +84,7 @@ impl Compactor {
 
     /// Fills a new file with zeros, with rests while others write.
     fn write_zeros(&mut self, file: &dyn DiskFile) -> io::Result<()> {
-        let len = self.shared.options.file_bytes_max;
+        let len = self.shared.tuned.file_bytes_max();
         file.preallocate(len)?;
         let mut piece = AlignedBuffer::with_capacity(PIECE);
         piece.push(&[0; PIECE]);

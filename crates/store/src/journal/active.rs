@@ -88,7 +88,7 @@ impl Active {
             len,
             synced_len: 0,
             reused,
-            touched: if reused { options.file_bytes_max } else { len },
+            touched: if reused { reserved.room(0, 0) } else { len },
             clean: len,
             small_before: false,
             temporary: Some(temporary),
@@ -215,7 +215,7 @@ impl Active {
         priority: Priority,
     ) -> Result<(), AppendError> {
         let options = &shared.options;
-        let (end, max) = (self.end_of(bytes), options.file_bytes_max);
+        let (end, max) = (self.end_of(bytes), shared.tuned.file_bytes_max());
         let mut wanted = end.saturating_add(priority.leaves(options));
         if shared.reserve.load(Acquire) >= reserve_bytes(options) {
             // What comes after the file is full has the one in reserve.
@@ -232,8 +232,7 @@ impl Active {
 
     /// Gives back what was reserved and not used, unless the file can be used again.
     pub(crate) fn trim(&self, shared: &Shared) {
-        let options = &shared.options;
-        if options.spare_files_max == 0 || !self.reserved.is(options.file_bytes_max) {
+        if shared.options.spare_files_max == 0 || !self.reserved.is(shared.tuned.file_bytes_max()) {
             let _ = self.file.set_len(self.len);
         }
     }

@@ -97,7 +97,7 @@ impl Journal {
     /// Begins to make durable what is not, if that is much: so that little has to be kept in
     /// memory, and whoever waits for a sync waits for little. The next frame will be `next_lsn`.
     pub(crate) fn sync_beside(&mut self, next_lsn: u64) {
-        self.begin_part(next_lsn, self.shared.options.unsynced_bytes_max);
+        self.begin_part(next_lsn, self.shared.tuned.unsynced_bytes_max());
     }
 
     /// Takes note of what such a sync has done, and begins another if anything is not durable.

@@ -52,7 +52,7 @@ impl Blank {
         let Shared { disk, options, .. } = shared;
         // One that a failure left there.
         let _ = disk.remove(temporary);
-        let (most, reserve) = (options.file_bytes_max, reserve_bytes(options));
+        let (most, reserve) = (shared.tuned.file_bytes_max(), reserve_bytes(options));
         let bytes = bytes + FILE_HEADER_LEN as u64;
         let spare = shared.spares.lock().pop();
         if let Some(spare) = spare {
@@ -80,15 +80,16 @@ fn reuse(shared: &Shared, spare: &Path, bytes: u64, temporary: &Path) -> io::Res
     // It must not come back under its previous name with what is written to it now.
     disk.sync_dir(&options.dir)?;
     let file = disk.open(temporary)?;
-    match file.len()?.cmp(&options.file_bytes_max) {
-        // The process died in preparing it.
+    let most = shared.tuned.file_bytes_max();
+    match file.len()?.cmp(&most) {
+        // The process died in preparing it, or files were shorter then.
         Ordering::Less => return Err(io::ErrorKind::UnexpectedEof.into()),
         Ordering::Equal => {}
         // It was sealed, or got longer than it was to be.
-        Ordering::Greater => file.set_len(options.file_bytes_max)?,
+        Ordering::Greater => file.set_len(most)?,
     }
-    let mut reserved = Reserved::of(options.file_bytes_max);
-    reserved.extend(&*file, bytes + END.len() as u64, options.file_bytes_max)?;
+    let mut reserved = Reserved::of(most);
+    reserved.extend(&*file, bytes + END.len() as u64, most)?;
     Ok(Blank { file, reserved, reused: true })
 }
 
@@ -134,7 +135,8 @@ impl Journal {
     pub(super) fn make_next_early(&mut self, bytes: u64) {
         let options = &self.shared.options;
         let Some(active) = self.active.as_ref().filter(|active| active.is_named()) else { return };
-        let is_due = bytes >= EARLY_GROUP_BYTES && active.len >= options.file_bytes_max / 2;
+        let is_due =
+            bytes >= EARLY_GROUP_BYTES && active.len >= self.shared.tuned.file_bytes_max() / 2;
         if is_due && options.background && self.next.is_none() && self.previous.is_none() {
             self.next = Some(Next::begin(&self.shared, journal_new_path(&options.dir)));
         }

@@ -19,7 +19,7 @@ const LONGEST: u64 = 2;
 impl Journal {
     /// Sees to it that a group of `bytes` that begins at `tip` has a file to go to.
     pub(crate) fn ready(&mut self, bytes: u64, tip: Tip) -> Result<(), AppendError> {
-        let max = self.shared.options.file_bytes_max;
+        let max = self.shared.tuned.file_bytes_max();
         let longest = max.saturating_mul(LONGEST);
         // A file that is left has room held back, so the next one has to have as much.
         let least = reserve_bytes(&self.shared.options) - FILE_HEADER_LEN as u64;

@@ -2,6 +2,7 @@
 
 use crate::disk::Disk;
 use crate::options::StoreOptions;
+use crate::options::tuning::Tuned;
 use crate::recover::Recovered;
 use crate::shared::health::Health;
 use crate::shared::queue::Queue;
@@ -21,6 +22,7 @@ pub(super) fn share(disk: Arc<dyn Disk>, options: StoreOptions, found: Recovered
     let counters = Counters::default();
     counters.checkpoint.store(found.checkpoint, Relaxed);
     Shared {
+        tuned: Tuned::new(&options),
         topics: RwLock::new(topics),
         commands: Queue::new(options.queue_count_max, options.queue_bytes_max),
         reads: Queue::new(options.read_queue_max, usize::MAX),

@@ -75,3 +75,47 @@ fn one_that_is_not_whole_is_not_used() {
     assert_eq!(ready.len(), 2, "{ready:?}");
     assert_eq!(texts(&log), expected(0..30));
 }
+
+#[test]
+fn files_of_one_length_are_used_again_when_another_holds() {
+    let dir = tempfile::tempdir().expect("directory");
+    let store = open_sparing(dir.path());
+    let (log, filler) = (topic(&store, 1), topic(&store, 2));
+    let large = Bytes::from(vec![b'l'; 8 << 10]);
+    let mut at = 0;
+    // KiB of a file, and how many files 64 such messages begin.
+    for (kib, files) in [(64, 8..=10), (256, 1..=3), (96, 5..=7), (256, 1..=3), (64, 8..=10)] {
+        store.tune(crate::Tuning { file_bytes_max: Some(kib << 10), ..crate::Tuning::default() });
+        let before = store.stats().rotations;
+        for _ in 0..64 {
+            put_each(&log, at..at + 1, WalSyncMode::FsyncBatch);
+            wait(&start_append(&filler, vec![large.clone()], WalSyncMode::FsyncBatch))
+                .expect("appends");
+            at += 1;
+            if at % 16 == 0 {
+                store.tend().expect("tends");
+            }
+        }
+        let begun = store.stats().rotations - before;
+        assert!(files.contains(&begun), "{begun} files of {kib} KiB");
+        let copy = tempfile::tempdir().expect("directory");
+        copy_dir(dir.path(), copy.path());
+        assert_eq!(
+            texts(&topic(&open_sparing(copy.path()), 1)),
+            expected(0..at),
+            "killed at {kib} KiB"
+        );
+    }
+}
+
+#[test]
+fn a_file_is_closed_on_request_unless_it_is_empty() {
+    let dir = tempfile::tempdir().expect("directory");
+    let store = open_sparing(dir.path());
+    put_each(&topic(&store, 1), 0..1, WalSyncMode::FsyncBatch);
+    for _ in 0..2 {
+        store.rotate();
+        store.settle();
+        assert_eq!(store.stats().rotations, 1);
+    }
+}

@@ -1,7 +1,7 @@
 //! Rows and samples of the changes that say where the log is stored.
 
 use super::*;
-use crate::{Storage, StorageMode, WriteBuffer};
+use crate::{Storage, StorageMode, Wal, WriteBuffer};
 use danube_core::intent::Persistence;
 
 fn bucket(root: &str) -> Option<Storage> {
@@ -20,6 +20,10 @@ fn store(storage: Option<Storage>) -> ConfigureStorage {
 fn buffer(endpoint: Option<&str>) -> ConfigureWriteBuffer {
     let made = |endpoint: &str| WriteBuffer::of_profile(vec![endpoint.to_owned()], Some("ha"));
     ConfigureWriteBuffer { buffer: endpoint.map(|it| made(it).expect("a profile")) }
+}
+
+fn rotate_at(bytes: u64) -> ConfigureWal {
+    ConfigureWal { set: Wal { rotate_max_bytes: Some(bytes), ..Wal::default() } }
 }
 
 fn promise(level: Persistence) -> ConfigureTopic {
@@ -56,6 +60,8 @@ pub(super) fn rows() -> Vec<Row> {
         ),
         ("no shared store: precondition", vec![], buffer(Some("redis://b:1")).into()),
         ("no server: invalid", vec![], buffer(Some("b:1")).into()),
+        ("set", vec![], rotate_at(1 << 20).into()),
+        ("out of range: invalid", vec![], rotate_at(1).into()),
     ]
 }
 
@@ -64,6 +70,7 @@ pub(super) fn samples() -> Vec<Change> {
         store(bucket("logs/danube")).into(),
         promise(Persistence::Tier).into(),
         buffer(Some("rediss://b.example:6379")).into(),
+        rotate_at(1 << 29).into(),
     ]
 }
 

@@ -112,6 +112,9 @@ fn show(mut message: &[u8]) -> Option<String> {
                 match std::str::from_utf8(value) {
                     // The first tag of a message is a control character.
                     Ok(text) if !text.contains(char::is_control) => shown.push_str(text),
+                    Ok(file) if file.starts_with(['{', '#']) && file.ends_with('\n') => {
+                        shown.push_str(file);
+                    }
                     _ => write!(shown, "[{}]", show(value)?).ok()?,
                 }
             }
@@ -358,11 +361,15 @@ async fn cluster(admin: &mut Admin) {
         ("RemoveNode", vec![n(1, 2)], "standalone mode"),
         ("JoinCluster", vec![n(1, 2), t(2, "127.0.0.1:7650"), n(3, 5)], "standalone mode"),
         ("ConfigureLoadManager", vec![t(1, "fair"), n(3, 1)], "standalone mode"),
-        ("ConfigureWalRetention", vec![n(1, 60)], "--retention-time"),
-        ("ExportClusterConfig", vec![t(2, "yaml")], "danube ctl export"),
     ] {
         admin.refuses(&format!("ClusterAdmin/{method}"), &request, no, why).await;
     }
+    let wal = "ClusterAdmin/ConfigureWalRetention";
+    admin.says(wal, &[n(1, 60), n(7, 5)], &["1:1 ", "_minutes\":60", "_ms\":5"]).await;
+    admin.refuses(wal, &[n(4, 1)], Code::InvalidArgument, "rotate_max_bytes").await;
+    let export = "ClusterAdmin/ExportClusterConfig";
+    admin.says(export, &[t(2, "json")], &["1:1 ", "2:json", "auto_create_topics"]).await;
+    admin.refuses(export, &[t(2, "toml")], Code::InvalidArgument, "`toml`").await;
     let storage = "ClusterAdmin/ConfigureClusterStorage";
     admin.says(storage, &[t(1, "local")], &["1:1 ", " 3:local"]).await;
     admin.refuses(storage, &[t(1, "moon")], Code::InvalidArgument, "`moon`").await;

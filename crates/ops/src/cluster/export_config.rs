@@ -1,0 +1,54 @@
+//! `cluster export-config`.
+
+use crate::channel::{self, call};
+use crate::error::OpError;
+use crate::operation::{Operation, Output, Spec};
+use crate::session::Session;
+use danube_catalog::access::{self, Effect};
+use danube_wire::proto::danube_admin::ExportClusterConfigRequest;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Print what a broker was started with, from its file, variables and flags, as one configuration file without secrets
+#[derive(Debug, clap::Args)]
+pub struct ExportConfig {
+    /// The language of that file
+    #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json"], default_value = "yaml")]
+    format: String,
+    /// Fail unless this is the broker that answers
+    #[arg(long, value_name = "ID")]
+    broker_id: Option<u64>,
+}
+
+/// A configuration file.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ConfigFile {
+    /// `yaml` or `json`.
+    format: String,
+    /// Its text.
+    content: String,
+}
+
+impl Operation for ExportConfig {
+    type Output = ConfigFile;
+    const SPEC: Spec = Spec {
+        path: ("cluster", "export-config"),
+        access: access::of("/danube_admin.ClusterAdmin/ExportClusterConfig"),
+        effect: Effect::Read,
+        example: "--format json",
+    };
+
+    async fn run(self, session: &Session) -> Result<ConfigFile, OpError> {
+        let request = ExportClusterConfigRequest { broker_id: self.broker_id, format: self.format };
+        let told = call(session.cluster().await?.export_cluster_config(request)).await;
+        let told =
+            told.map_err(|status| channel::error("no configuration is exported", &status))?;
+        Ok(ConfigFile { format: told.format, content: told.content })
+    }
+}
+
+impl Output for ConfigFile {
+    fn text(&self) -> String {
+        self.content.trim_end().to_owned()
+    }
+}

@@ -1,0 +1,54 @@
+//! Those of the options that can change while a store is open.
+//!
+//! Law: any value may be another one the next time it is read. What has to agree with itself reads once.
+
+use super::StoreOptions;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// What holds instead of the [`StoreOptions`] of the same names; `None` is as the store was opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Tuning {
+    /// [`StoreOptions::file_bytes_max`]
+    pub file_bytes_max: Option<u64>,
+    /// [`StoreOptions::sync_interval_ms`]
+    pub sync_interval_ms: Option<u64>,
+    /// [`StoreOptions::unsynced_bytes_max`]
+    pub unsynced_bytes_max: Option<u64>,
+}
+
+/// What holds now.
+#[derive(Debug, Default)]
+pub(crate) struct Tuned {
+    file_bytes_max: AtomicU64,
+    sync_interval_ms: AtomicU64,
+    unsynced_bytes_max: AtomicU64,
+}
+
+impl Tuned {
+    pub(crate) fn new(options: &StoreOptions) -> Tuned {
+        let tuned = Tuned::default();
+        tuned.set(options, Tuning::default());
+        tuned
+    }
+
+    pub(crate) fn set(&self, options: &StoreOptions, tuning: Tuning) {
+        let Tuning { file_bytes_max, sync_interval_ms, unsynced_bytes_max } = tuning;
+        self.file_bytes_max.store(file_bytes_max.unwrap_or(options.file_bytes_max), Relaxed);
+        self.sync_interval_ms.store(sync_interval_ms.unwrap_or(options.sync_interval_ms), Relaxed);
+        self.unsynced_bytes_max
+            .store(unsynced_bytes_max.unwrap_or(options.unsynced_bytes_max), Relaxed);
+    }
+
+    pub(crate) fn file_bytes_max(&self) -> u64 {
+        self.file_bytes_max.load(Relaxed)
+    }
+
+    pub(crate) fn sync_interval_ms(&self) -> u64 {
+        self.sync_interval_ms.load(Relaxed)
+    }
+
+    pub(crate) fn unsynced_bytes_max(&self) -> u64 {
+        self.unsynced_bytes_max.load(Relaxed)
+    }
+}

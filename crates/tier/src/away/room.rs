@@ -1,0 +1,113 @@
+//! Which of the files that the store has stay on the disk.
+//!
+//! Law: only what the newest stored state names may leave.
+
+use super::AwayDisk;
+use danube_core::WallMs;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// What stays. Without any limit all does, and files that have left come back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LocalRetention {
+    /// So many bytes at most.
+    pub bytes_max: Option<u64>,
+    /// Only files with a message from this time on.
+    pub since: Option<WallMs>,
+}
+
+impl LocalRetention {
+    /// Whether anything has to leave, ever.
+    pub fn is_limited(&self) -> bool {
+        *self != LocalRetention::default()
+    }
+
+    /// Those of `here` that leave. Where there is a choice those that were compacted go first, as they are the oldest.
+    fn leaving(self, mut here: Vec<StoredFile>) -> Vec<StoredFile> {
+        let is_old = |file: &StoredFile| self.since.is_some_and(|since| file.newest < since);
+        here.sort_by(|a, b| (!is_old(a), &a.path).cmp(&(!is_old(b), &b.path)));
+        let mut bytes: u64 = here.iter().map(|file| file.len).sum();
+        here.retain(|file| {
+            let leaves = is_old(file) || self.bytes_max.is_some_and(|most| bytes > most);
+            bytes -= file.len;
+            leaves
+        });
+        here
+    }
+}
+
+/// A sealed file that the store has in full.
+#[derive(Debug, Clone)]
+pub(crate) struct StoredFile {
+    pub path: PathBuf,
+    /// Its name in the store.
+    pub object: String,
+    pub len: u64,
+    /// When its newest message was written.
+    pub newest: WallMs,
+}
+
+impl AwayDisk {
+    /// Keeps to `retention` whenever that or the `files` change, for as long as somebody says both.
+    pub(crate) async fn keep_room(
+        self: Arc<Self>,
+        mut files: watch::Receiver<Vec<StoredFile>>,
+        mut retention: watch::Receiver<LocalRetention>,
+    ) {
+        while tokio::select! {
+            said = files.changed() => said.is_ok(),
+            said = retention.changed() => said.is_ok(),
+        } {
+            let (disk, files, retention) = (
+                Arc::clone(&self),
+                files.borrow_and_update().clone(),
+                *retention.borrow_and_update(),
+            );
+            let made = tokio::task::spawn_blocking(move || disk.make_room(files, retention)).await;
+            if let Ok(Err(error)) = made {
+                tracing::warn!(%error, "files of the log that the store has cannot leave the disk, or come back");
+            }
+        }
+    }
+
+    fn make_room(&self, mut files: Vec<StoredFile>, retention: LocalRetention) -> io::Result<()> {
+        let Some(_alone) = self.making_room.try_lock() else { return Ok(()) };
+        if !retention.is_limited() {
+            return files.iter().try_for_each(|file| self.come_back(&file.path).map(drop));
+        }
+        files.retain(|file| self.disk.open(&file.path).is_ok());
+        let leaving = retention.leaving(files);
+        leaving.iter().try_for_each(|file| self.leave(&file.path, &file.object).map(drop))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_old_leaves_and_then_what_is_too_much() {
+        let file = |(name, newest): (&str, u64)| StoredFile {
+            path: name.into(),
+            object: name.into(),
+            len: 10,
+            newest: WallMs(newest),
+        };
+        let here = [("d", 40), ("a", 30), ("c", 10), ("b", 20)].map(file);
+        for (bytes_max, since, leave) in [
+            (Some(40), None, ""),
+            (Some(39), None, "a"),
+            (Some(10), None, "abc"),
+            (None, Some(20), "c"),
+            (None, Some(41), "abcd"),
+            (Some(30), Some(20), "c"),
+            (Some(20), Some(20), "ca"),
+        ] {
+            let retention = LocalRetention { bytes_max, since: since.map(WallMs) };
+            let left = retention.leaving(here.to_vec()).into_iter().map(|file| file.object);
+            assert_eq!(left.collect::<String>(), leave, "{retention:?}");
+        }
+    }
+}
