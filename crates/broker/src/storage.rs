@@ -225,21 +225,13 @@ impl Shared {
         debug_assert!(first, "there is one disk");
     }
 
-    /// Refuses to look elsewhere for a log in `dir` while some of it is in the present store only.
+    /// How many files of the log in `dir` are in the store only.
     ///
     /// # Errors
-    /// `Precondition`, with what to do.
-    pub(crate) fn check_moves(&self, dir: &std::path::Path) -> Result<(), Fault> {
-        match self.disk.get().map(|disk| disk.count(dir)) {
-            None | Some(Ok(0)) => Ok(()),
-            Some(Ok(count)) => Err(Fault::precondition(format!(
-                "{count} files of older messages are in the present store only; they come back, given room, after \
-                 danube ctl cluster wal --clear-retention, and with storage.local_bytes_max 0"
-            ))),
-            Some(Err(error)) => {
-                Err(Fault::retry(format!("cannot list {}: {error}", dir.display())))
-            }
-        }
+    /// `Retry`, where the disk does not say.
+    pub(crate) fn files_away(&self, dir: &std::path::Path) -> Result<usize, Fault> {
+        let count = self.disk.get().map_or(Ok(0), |disk| disk.count(dir));
+        count.map_err(|error| Fault::retry(format!("cannot list {}: {error}", dir.display())))
     }
 
     pub(crate) fn is_run_by(&self, task: AbortHandle) {

@@ -74,10 +74,10 @@ async fn try_stores(context: &Context, plan: &Plan) -> Result<(), Fault> {
     for change in changes {
         match change {
             Change::ConfigureStorage(ConfigureStorage { storage, .. }) => {
-                storage::check_moves(context, storage.as_ref())?;
                 if let Some(storage) = storage {
                     storage::try_out(storage).await?;
                 }
+                storage::check_moves(context, storage.as_ref()).await?;
             }
             Change::ConfigureWriteBuffer(ConfigureWriteBuffer { buffer: Some(buffer) }) => {
                 write_buffer::try_out(buffer).await?;

@@ -2,6 +2,7 @@
 //!
 //! Law: a store is tried before it is taken.
 
+use crate::cluster::away;
 use crate::context::Context;
 use crate::guard::Caller;
 use crate::storage::{Standing, place};
@@ -43,7 +44,6 @@ pub(super) async fn configure(
         root: request.root,
         options: request.options.into_iter().collect(),
     });
-    check_moves(context, storage.as_ref())?;
     let message = match &storage {
         None => "messages are kept on the broker's own disk".to_owned(),
         Some(storage) => {
@@ -53,20 +53,19 @@ pub(super) async fn configure(
             )
         }
     };
+    check_moves(context, storage.as_ref()).await?;
     let change = ConfigureStorage { storage, force: request.force };
     context.change_by(change, caller.by("")).await?;
     let active_mode = mode.map_or(LOCAL, StorageMode::as_str).to_owned();
     Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
 }
 
-/// Refuses another store while something is in the present one only.
-pub(super) fn check_moves(context: &Context, next: Option<&Storage>) -> Result<(), Fault> {
+/// Refuses another store while something is in the present one only. To be asked last: files may leave at any time.
+pub(super) async fn check_moves(context: &Context, next: Option<&Storage>) -> Result<(), Fault> {
     let view = context.meta.view();
     let place = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
     match view.storage() {
-        Some(now) if next.map(place) != Some(place(now)) => {
-            context.storage.check_moves(&context.options.log_dir())
-        }
+        Some(now) if next.map(place) != Some(place(now)) => away::check_none(context).await,
         _ => Ok(()),
     }
 }

@@ -8,6 +8,7 @@
 //!
 //! Law: a broker that is alone has no port for others, no task and no line of code more on the way of a message.
 
+pub(crate) mod away;
 pub(crate) mod copies;
 pub(crate) mod drain;
 mod failover;

@@ -59,7 +59,7 @@ fn wait_until_shipped(node: &Node) {
 }
 
 /// Files of the log in the data directory `data` that are in the store only.
-fn files_away(data: &Path) -> usize {
+pub fn files_away(data: &Path) -> usize {
     let names = std::fs::read_dir(data.join("wal")).expect("lists").flatten().map(|it| it.path());
     names.filter(|path| path.extension().is_some_and(|end| end == "away")).count()
 }

@@ -5,7 +5,7 @@ use crate::harness::{Node, command, danube};
 use crate::wire::within;
 use danube_keys::{BrokerTrust, TokenKey};
 use danube_wire::connect::{Channel, Connector, Credentials, Token};
-use danube_wire::peer::{ASK, INSPECT, LOAD, Letter, PUBLISH, TAKE, TUNNEL};
+use danube_wire::peer::{ASK, AWAY, INSPECT, LOAD, Letter, PUBLISH, TAKE, TUNNEL};
 use danube_wire::proto::danube::consumer_service_client::ConsumerServiceClient;
 use danube_wire::proto::danube::{ConsumerRequest, ReceiveRequest};
 use danube_wire::unary::Client;
@@ -220,7 +220,7 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
                     "no broker",
                 );
             }
-            for path in [TAKE, PUBLISH, LOAD, TUNNEL, INSPECT] {
+            for path in [TAKE, PUBLISH, LOAD, AWAY, TUNNEL, INSPECT] {
                 refused(call(client.clone(), path).await, Code::Unauthenticated, "no broker");
             }
         }

@@ -2,6 +2,7 @@
 
 use super::Cluster;
 use crate::harness::get;
+use crate::lost_machine::files_away;
 use crate::wire::within;
 use rustix::process::Signal;
 use std::time::Duration;
@@ -127,6 +128,26 @@ fn a_manifest_means_the_same_at_a_broker_that_does_not_serve_its_topics() {
     });
     let (code, said) = apply(&cluster, "{name: other, intent: event_stream}");
     assert!(code != 0 && said.contains("it has 1 message"), "{said}");
+}
+
+#[test]
+fn the_store_stays_while_any_broker_has_history_only_there() {
+    let mut cluster = Cluster::start();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log"));
+    let owner = cluster.owner(JOBS);
+    for _ in 0..40 {
+        cluster.ok(&format!("topics publish {JOBS} -m {}", "x".repeat(100_000)));
+    }
+    cluster.share_storage();
+    cluster.avoid(owner);
+    cluster.ok("cluster wal --retention-size-mb 1");
+    cluster.until("files have left", |it| files_away(it.nodes[owner].data_dir()) > 0);
+    let local = "cluster storage local --force";
+    cluster
+        .refused(local, &format!("of broker {} are in the present store only", cluster.ids[owner]));
+    cluster.ok("cluster wal --clear-retention");
+    cluster.until("they are back", |it| it.ctl(local).code == 0);
+    assert!(cluster.ok(&format!("topics peek {JOBS} --from earliest -n 1")).contains("xxx"));
 }
 
 #[test]
