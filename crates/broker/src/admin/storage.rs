@@ -167,10 +167,7 @@ pub(super) async fn topic_mode(
 ) -> Result<proto::TopicResponse, Fault> {
     let topic = TopicName::parse(&request.topic_name)?;
     let view = context.meta.view();
-    let level = match Persistence::of_storage_mode(&request.storage_mode)? {
-        Persistence::WalShipped if view.write_buffer().is_some() => Persistence::WalBuffered,
-        level => level,
-    };
+    let level = view.of_storage_mode(Persistence::of_storage_mode(&request.storage_mode)?);
     let partitions = context.partitions(&topic)?;
     let known: Vec<_> = partitions.iter().filter_map(|name| view.topic(name)).collect();
     if known.iter().all(|it| it.delivery == Delivery::NonReliable) && level == Persistence::Wal {

@@ -56,6 +56,14 @@ impl ConfigureWriteBuffer {
 }
 
 impl Catalog {
+    /// What a storage mode promises here that promises `plain` without a write buffer.
+    pub fn of_storage_mode(&self, plain: Persistence) -> Persistence {
+        match plain {
+            Persistence::WalShipped if self.write_buffer.is_some() => Persistence::WalBuffered,
+            level => level,
+        }
+    }
+
     /// Has topics that promise `from` promise `to`.
     fn promise_less(&mut self, from: Persistence, to: Persistence) {
         let such = self.topics().filter(|(_, topic)| topic.persistence() == from);

@@ -745,7 +745,10 @@ fn the_keys_of_the_existing_product_declare_what_ours_do() {
         ("{name: t, storage_mode: cloud_tiered}", "{name: t, persistence: wal_shipped}"),
     ] {
         let objects = |topic| parse(&format!("topics: [{topic}]")).expect("a manifest").objects;
-        assert_eq!(objects(official), objects(own), "{official}");
+        let mut expected = objects(own);
+        // That one promises more where a write buffer is on.
+        expected[0].is_cloud_tiered = official.contains("cloud_tiered");
+        assert_eq!(objects(official), expected, "{official}");
     }
 }
 

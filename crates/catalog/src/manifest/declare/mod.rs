@@ -55,6 +55,8 @@ pub struct Declared {
     pub start: Option<Position>,
     /// Whether a dead-letter topic that a topic names is made when it does not exist.
     pub makes_dead_letters: bool,
+    /// Whether a topic's persistence is said as `cloud_tiered`, which [the catalog has a say in](crate::Catalog::of_storage_mode).
+    pub is_cloud_tiered: bool,
     /// What a schema says.
     pub schema: Option<SchemaSource>,
     /// Where the log is stored, with all that opens it.
@@ -89,13 +91,7 @@ impl Manifest {
         owner: Option<&str>,
         files: &BTreeMap<String, String>,
     ) -> Result<Manifest, Vec<Problem>> {
-        let mut parser = Parser {
-            files,
-            problems: Vec::new(),
-            objects: Vec::new(),
-            owner: None,
-            has_write_buffer: false,
-        };
+        let mut parser = Parser { files, problems: Vec::new(), objects: Vec::new(), owner: None };
         documents.iter().for_each(|document| parser.document(document));
         parser.check_duplicates();
         if !parser.problems.is_empty() {
@@ -220,6 +216,7 @@ impl<'a> Parser<'a> {
             fields,
             start: None,
             makes_dead_letters: true,
+            is_cloud_tiered: false,
             schema: None,
             storage: None,
             write_buffer: None,

@@ -35,10 +35,7 @@ impl<'a> Parser<'a> {
     pub(super) fn persistence(&mut self, keys: &Keys<'a>) -> Option<Persistence> {
         self.once(keys, "persistence", "storage_mode");
         let own = self.take(keys, "persistence", Persistence::parse);
-        own.or_else(|| match self.take(keys, "storage_mode", Persistence::of_storage_mode)? {
-            Persistence::WalShipped if self.has_write_buffer => Some(Persistence::WalBuffered),
-            level => Some(level),
-        })
+        own.or_else(|| self.take(keys, "storage_mode", Persistence::of_storage_mode))
     }
 
     /// Where the log is stored.

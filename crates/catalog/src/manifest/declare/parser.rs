@@ -24,8 +24,6 @@ pub(super) struct Parser<'a> {
     pub(super) problems: Vec<Problem>,
     pub(super) objects: Vec<Declared>,
     pub(super) owner: Option<String>,
-    /// What was read so far turns a write buffer on.
-    pub(super) has_write_buffer: bool,
 }
 
 impl<'a> Parser<'a> {

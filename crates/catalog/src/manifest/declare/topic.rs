@@ -45,6 +45,8 @@ impl<'a> Parser<'a> {
         let subscriptions = self.list(&keys, "subscriptions");
         let declared = self.declare(ObjectKey::Topic(name.clone()), &node.at, fields);
         declared.makes_dead_letters = makes_dead_letters;
+        let mode = keys.pairs.get("storage_mode").and_then(|(_, node)| super::word(node));
+        declared.is_cloud_tiered = mode == Some("cloud_tiered");
         for node in subscriptions {
             self.subscription(&name, node);
         }

@@ -30,7 +30,6 @@ impl<'a> Parser<'a> {
             Ok(buffer) => buffer,
             Err(fault) => return self.wrong(&node.at, KEY, fault.message),
         };
-        self.has_write_buffer = is_enabled;
         let fields = live::write_buffer(buffer.as_ref());
         self.declare(ObjectKey::WriteBuffer, &node.at, fields).write_buffer = buffer.map(Box::new);
     }

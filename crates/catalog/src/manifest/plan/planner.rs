@@ -17,6 +17,7 @@ use crate::security::BUILT_IN_ROLES;
 use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, LoadManager, ObjectKey};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
+use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -95,6 +96,10 @@ impl<'a> Planner<'a> {
         }
         let expects = revision(&self.scratch, key);
         let mut wanted = declared.fields.clone();
+        if declared.is_cloud_tiered {
+            let level = self.scratch.of_storage_mode(Persistence::WalShipped);
+            wanted.insert("persistence".to_owned(), level.as_str().into());
+        }
         let facts = match (key, &declared.schema) {
             (ObjectKey::Schema(subject), Some(source)) => {
                 let mode = schema::declared_mode(declared);

@@ -40,3 +40,22 @@ fn without_a_store_it_is_refused() {
     let plan = plan_of(&Catalog::default(), alone, &Options::default());
     assert!(plan.is_refused() && shown(&plan).contains("give the log one first"), "{plan:?}");
 }
+
+#[test]
+fn cloud_tiered_is_buffered_whoever_turned_the_buffer_on() {
+    let mut catalog = Catalog::default();
+    let (_, buffer) = BUFFERED.split_once('\n').expect("topics come first");
+    apply(&mut catalog, buffer, &Options::default());
+    let topics = "metadata: {owner: other}
+topics:
+  - {name: a, intent: audit_log, storage_mode: cloud_tiered}
+  - {name: b, intent: audit_log, persistence: wal_shipped}
+";
+    apply(&mut catalog, topics, &Options::default());
+    let levels = ["/default/a", "/default/b"].map(|name| {
+        catalog.topic(&TopicName::parse(name).expect("a name")).expect("it is there").persistence()
+    });
+    assert_eq!(levels, [Persistence::WalBuffered, Persistence::WalShipped]);
+    assert!(!apply(&mut catalog, topics, &Options::default()).has_changes());
+    assert_eq!(drift(&catalog, None), []);
+}
