@@ -209,6 +209,7 @@ impl Broker {
         let context = Context::start(options, meta, store, Some(disk), incarnation, brokers);
         let addresses = listeners.addresses;
         context.set_addresses(addresses, url);
+        crate::restore::settle(&context, progress).await;
         cluster::start(&context.topics);
         let mut broker =
             Broker { context, servers: JoinSet::new(), stop: CancellationToken::new() };

@@ -1,11 +1,13 @@
 //! Going on with a log whose machine is gone, on one that has nothing.
 //!
 //! What a [shared store](danube_tier) has of a log and its catalog becomes a data directory, which starts as after any
-//! crash. What was promised and not shipped is passed over, so no offset is given twice.
+//! crash. What was promised and not shipped is passed over, and the broker serves only once the store
+//! knows how far: so no offset is given twice, however soon the next machine is lost.
 //!
 //! Law: a directory that has a log is left as it is, and one that was not finished never starts.
 
 use crate::clock::Clock;
+use crate::context::Context;
 use crate::options::BrokerOptions;
 use crate::storage;
 use danube_catalog::change::{Command, ConfigureStorage, ConfigureWriteBuffer};
@@ -21,6 +23,9 @@ use std::path::{Path, PathBuf};
 
 /// What a directory says whose log is not whole yet: no catalog ever counts so many starts.
 const UNFINISHED: Started = Started { incarnation: Incarnation(u32::MAX), accepted: false };
+
+/// An empty file beside a log that was restored, until the store has the first state of it.
+const RESTORED_FILE: &str = "restored";
 
 /// Says instead of a write buffer that what it has is given up.
 const NO_BUFFER: &str = "none";
@@ -109,9 +114,27 @@ pub async fn restore(
         catalog.apply(&Command::new(change.into(), Clock::wall()))?;
     }
     danube_meta::restore(&raft, &catalog)?;
+    if owner != Owner::Stays {
+        // It is synced with its directory, by what follows.
+        let path = log.join(RESTORED_FILE);
+        std::fs::write(&path, []).map_err(|error| RestoreFailed::Disk { path, error })?;
+    }
     // The start that follows passes over what was promised and not shipped.
     Started { incarnation: found.last_start, accepted: true }.write(&OsDisk, &log)?;
     Ok(Some(found.bytes))
+}
+
+/// Waits until the store has a log that was restored, if this is one. Until then another restore would begin with the same
+/// catalog as this one did, and give the same offsets.
+pub(crate) async fn settle(context: &Context, mut progress: impl FnMut(String)) {
+    let path = context.options.log_dir().join(RESTORED_FILE);
+    if path.exists() && context.meta.view().storage().is_some() {
+        progress("the restored log waits for the shared store to know of it".to_owned());
+        if context.topics.storage.filled().await {
+            // If it stays, the next start waits as well.
+            let _ = std::fs::remove_file(path);
+        }
+    }
 }
 
 /// The same buffer, where it is now.

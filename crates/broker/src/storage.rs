@@ -44,10 +44,15 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const CUT_OFF: &str =
     "the other brokers have given this one up, and it cannot reach them; connect to another one";
 
+/// And while that is.
+const FILLING: &str = "it is still being given what this broker had before";
+
 /// How it stands with the second home.
 #[derive(Default)]
 pub(crate) struct Shared {
-    state: Mutex<State>,
+    state: watched::Sender<State>,
+    /// When the first publish came that no restore would find, while the log is begun and filled.
+    exposed_since: Mutex<Option<Instant>>,
     /// What is wrong with the write buffer, if there is one and anything is.
     buffer: Mutex<Option<Failing>>,
     /// The task that ships.
@@ -66,6 +71,8 @@ enum State {
     Local,
     /// It is not open yet, and why, if that is known.
     Opening(Option<String>),
+    /// The store is asked for a new log.
+    Beginning(Arc<Pulse>),
     /// The log goes there.
     Shipping(Live),
     /// Others have fenced it, and cannot be asked which topics they have taken.
@@ -98,17 +105,21 @@ pub(crate) struct Standing {
 }
 
 impl Live {
-    /// For how long what was written may be on this machine only; `None` while it is filled for the first time and
-    /// answers.
+    /// For how long what was written may be on this machine only; `None` while the log is filled.
     fn behind(&self) -> Option<Duration> {
-        let safe_at = self.told.borrow().safe_at;
-        safe_at.map(|at| at.elapsed()).or_else(|| Some(self.pulse.failing()?.0))
+        self.told.borrow().safe_at.map(|at| at.elapsed())
     }
 }
 
 impl Shared {
     fn set(&self, state: State) {
-        *self.state.lock() = state;
+        let was_safe = match self.state.send_replace(state) {
+            State::Shipping(live) => live.behind().is_some(),
+            before => matches!(before, State::Local),
+        };
+        if was_safe {
+            *self.exposed_since.lock() = None;
+        }
     }
 
     /// Refuses a write of a topic that promises `level`, if that cannot be kept.
@@ -123,17 +134,26 @@ impl Shared {
             Persistence::WalBuffered => BUFFERED_MAX,
             _ => UNSHIPPED_MAX,
         };
-        let state = self.state.lock();
+        let state = self.state.borrow();
         if let (State::Shipping(_), Persistence::WalBuffered) = (&*state, level) {
             self.check_buffer()?;
         }
+        let exposed = || self.exposed_since.lock().get_or_insert_with(Instant::now).elapsed();
         let why = match &*state {
-            State::Shipping(live) if live.behind().is_none_or(|behind| behind <= most) => {
-                return Ok(());
-            }
-            State::Shipping(live) => match live.pulse.failing() {
-                Some((_, why)) => why,
-                None => "it is slower than what is published".to_owned(),
+            State::Shipping(live) => match (live.behind(), level) {
+                (Some(behind), _) if behind <= most => return Ok(()),
+                // Who waits for the store is promised nothing meanwhile, and an answer comes.
+                (None, Persistence::Tier) if live.pulse.failing().is_none() => return Ok(()),
+                (None, _) if exposed() <= most => return Ok(()),
+                (behind, _) => live.pulse.failing().map_or_else(
+                    || behind.map_or(FILLING, |_| "it is slower than what is published").to_owned(),
+                    |(_, why)| why,
+                ),
+            },
+            // The start before this one may have left as much unshipped as is allowed.
+            State::Beginning(pulse) => match pulse.failing() {
+                None if exposed() <= most => return Ok(()),
+                failing => failing.map_or_else(|| "it does not answer".to_owned(), |(_, why)| why),
             },
             State::Opening(None) => return Ok(()),
             State::Opening(Some(why)) => why.clone(),
@@ -155,7 +175,7 @@ impl Shared {
 
     /// Whether its topics in shared storage may be served elsewhere, whatever its own catalog says.
     pub(crate) fn is_cut_off(&self) -> bool {
-        matches!(*self.state.lock(), State::CutOff)
+        matches!(*self.state.borrow(), State::CutOff)
     }
 
     fn check_buffer(&self) -> Result<(), Fault> {
@@ -179,9 +199,13 @@ impl Shared {
 
     /// How it stands now.
     pub(crate) fn standing(&self) -> Standing {
-        match self.state.lock().clone() {
+        match self.state.borrow().clone() {
             State::Local => Standing { word: "local", ..Standing::default() },
             State::Opening(why) => Standing { word: "opening", why, ..Standing::default() },
+            State::Beginning(pulse) => {
+                let why = pulse.failing().map(|(_, why)| why);
+                Standing { word: "opening", why, ..Standing::default() }
+            }
             State::CutOff => {
                 Standing { word: "opening", why: Some(CUT_OFF.into()), ..Standing::default() }
             }
@@ -206,7 +230,7 @@ impl Shared {
 
     /// What topics cost in the store, if the log is shipped there.
     pub(crate) fn costs(&self) -> Option<Arc<Costs>> {
-        match &*self.state.lock() {
+        match &*self.state.borrow() {
             State::Shipping(live) => Some(Arc::clone(&live.costs)),
             _ => None,
         }
@@ -214,7 +238,7 @@ impl Shared {
 
     /// The states of the log, if it is shipped.
     pub(crate) fn states(&self) -> Option<States> {
-        match &*self.state.lock() {
+        match &*self.state.borrow() {
             State::Shipping(live) => Some(live.states.clone()),
             _ => None,
         }
@@ -239,6 +263,23 @@ impl Shared {
         debug_assert!(first.is_ok(), "one task ships");
     }
 
+    /// Waits until a restore would begin with this start of the broker; `false` if it never will.
+    pub(crate) async fn filled(&self) -> bool {
+        let mut states = self.state.subscribe();
+        loop {
+            let state = states.borrow_and_update().clone();
+            if let State::Shipping(mut live) = state {
+                if live.told.wait_for(|shipped| shipped.safe_at.is_some()).await.is_ok() {
+                    return true;
+                }
+            } else if matches!(state, State::Ended(_)) {
+                return false;
+            }
+            // Its sender is part of `self`.
+            let _ = states.changed().await;
+        }
+    }
+
     /// Waits until the store has everything up to frame `end`, if that does not take long; then no more is shipped.
     pub(crate) async fn finish(&self, end: u64) {
         self.wait_for(end).await;
@@ -248,7 +289,7 @@ impl Shared {
     }
 
     async fn wait_for(&self, end: u64) {
-        let State::Shipping(mut live) = self.state.lock().clone() else { return };
+        let State::Shipping(mut live) = self.state.borrow().clone() else { return };
         if live.told.borrow().safe_at.is_none() {
             return;
         }
@@ -345,6 +386,7 @@ impl Shipper {
     async fn ship(&self, storage: &Storage, cutter: Cutter, bases: Bases) -> Result<(), Failed> {
         let place = place_made(storage, self.meta.node())?;
         let (store, pulse) = watch(&place)?;
+        self.shared.set(State::Beginning(Arc::clone(&pulse)));
         let run = begin(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
         self.rejoin().await;
         let (tell, told) = watched::channel(Shipped::default());

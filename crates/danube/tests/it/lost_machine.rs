@@ -135,6 +135,7 @@ async fn what_was_shipped_comes_back_with_all_that_belongs_to_it_and_the_old_own
         node.terminate();
         node.lose_machine(&lost.path().join("first"), &restores(&url));
         node.restart();
+        assert_eq!(standing(&node)["state"], "shipping", "or the next restore gives its offsets");
         let jobs = ctl_ok(&node, &["topics", "peek", "/default/jobs", "--from", "earliest"]);
         assert!(jobs.contains("a job"), "{jobs}");
         let described = ctl_ok(&node, &["topics", "describe", "/default/jobs"]);
