@@ -60,6 +60,8 @@ class Server:
             WEED, "server", f"-dir={self.home}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1",
             f"-master.port={master}", f"-volume.port={volume}", "-filer", f"-filer.port={filer}",
             "-s3", f"-s3.port={s3}", "-master.volumeSizeLimitMB=64", "-volume.max=20",
+            # Alone it has nobody to be elected by, and is back sooner. No port but ours.
+            "-master.peers=none", "-s3.port.iceberg=0",
         ]
         with open(self.home / "server.log", "ab") as log:
             self.process = subprocess.Popen(arguments, stdout=log, stderr=log, cwd=self.home)
