@@ -1,6 +1,7 @@
 //! The catalog as one piece of JSON, to be kept and read back.
 //!
-//! Where it is kept is left to the `meta` crate.
+//! A large one is compressed as it is written: its topics are much alike, and disk and network would carry hundreds of bytes
+//! for each. Where it is kept is left to the `meta` crate.
 //!
 //! Law: what was encoded decodes to an equal catalog, and bytes that are not a catalog give an
 //! error that says why, never a catalog that is half of one.
@@ -15,13 +16,21 @@ use super::{
 use crate::change::LEVEL;
 use crate::security::Security;
 use crate::settings::Limits;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use danube_core::fault::Fault;
 use danube_core::ids::{Incarnation, NodeId, SchemaId, TopicId};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;
+use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io::Read;
+
+/// From this format level on, a catalog with so many topics is compressed.
+const PACKED_LEVEL: u32 = 15;
+const PACKED_TOPICS: usize = 1_000;
 
 /// The stored form; `docs/formats/catalog.md` describes it.
 #[derive(Serialize, Deserialize)]
@@ -99,9 +108,26 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-#[derive(Deserialize)]
-struct Level {
+/// What is read first. Every version finds the level, also where the rest is compressed.
+#[derive(Serialize, Deserialize)]
+struct Head {
     level: u32,
+    packed: Option<String>,
+}
+
+fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, std::io::Error> {
+    // Most writes are a few bytes.
+    let mut buffered = std::io::BufWriter::new(FrameEncoder::new(Vec::new()));
+    serde_json::to_writer(&mut buffered, snapshot)?;
+    let packed = BASE64_STANDARD.encode(buffered.into_inner()?.finish()?);
+    Ok(serde_json::to_vec(&Head { level: snapshot.level, packed: Some(packed) })?)
+}
+
+fn unpack(packed: &str) -> Result<Vec<u8>, String> {
+    let (frame, mut json) =
+        (BASE64_STANDARD.decode(packed).map_err(|e| e.to_string())?, Vec::new());
+    FrameDecoder::new(&*frame).read_to_end(&mut json).map_err(|e| e.to_string())?;
+    Ok(json)
 }
 
 impl Catalog {
@@ -132,6 +158,9 @@ impl Catalog {
             load_manager: self.load_manager().clone(),
             wal: self.wal,
         };
+        if self.level >= PACKED_LEVEL && self.topics.size() >= PACKED_TOPICS {
+            return pack(&snapshot).expect("plain data is written to memory");
+        }
         serde_json::to_vec(&snapshot).expect("plain data with text keys is JSON")
     }
 
@@ -143,10 +172,13 @@ impl Catalog {
     pub fn decode(bytes: &[u8]) -> Result<Catalog, Fault> {
         let damaged = |why: String| Fault::internal(format!("catalog snapshot is damaged: {why}"));
         // The level first: of a later version's snapshot nothing else need be readable.
-        let Level { level } = serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
+        let Head { level, packed } =
+            serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
         if level > LEVEL {
             return Err(too_new("snapshot", level));
         }
+        let unpacked = packed.as_deref().map(unpack).transpose().map_err(damaged)?;
+        let bytes = unpacked.as_deref().unwrap_or(bytes);
         let read: Snapshot = serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
         let (mut names, mut owned) = (Map::new_sync(), BTreeMap::new());
         for (name, topic) in read.topics.iter() {

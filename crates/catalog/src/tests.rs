@@ -216,6 +216,21 @@ fn a_subject_without_versions_keeps_its_history_and_gives_way_when_room_is_neede
 }
 
 #[test]
+fn a_large_snapshot_is_compressed_once_every_broker_can_read_that() {
+    let mut catalog = Catalog::default();
+    for number in 0..1_000 {
+        take(&mut catalog, number, create(&format!("/default/queue-{number}"), None, None));
+    }
+    let plain = catalog.encode();
+    catalog.level = 15;
+    let mut packed = catalog.encode();
+    assert!(packed.len() * 4 < plain.len(), "{} of {}", packed.len(), plain.len());
+    assert_eq!(Catalog::decode(&packed), Ok(catalog));
+    packed.drain(500..600);
+    assert!(Catalog::decode(&packed).expect_err("cut").message.contains("is damaged"));
+}
+
+#[test]
 fn an_unreadable_snapshot_says_why() {
     let refusal = |text: &str| Catalog::decode(text.as_bytes()).expect_err(text).message;
     let text = String::from_utf8(sample().encode()).expect("JSON is text");

@@ -17,6 +17,10 @@ use openraft::{AnyError, EntryPayload, RaftSnapshotBuilder, StorageIOError};
 use std::io::Cursor;
 use std::sync::Arc;
 
+/// A snapshot gets a quarter of a processor that somebody else wants as well.
+#[cfg(target_os = "linux")]
+const SNAPSHOT_NICENESS: i32 = 5;
+
 /// The catalog as applied so far.
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -207,7 +211,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 
 fn write_snapshot(file: &File, state: &State) -> Result<(SnapshotMeta, Vec<u8>), FileError> {
     let begun = tokio::time::Instant::now();
-    let bytes = state.catalog.encode();
+    let bytes = encode_gently(&state.catalog);
     let snapshot_id = match state.applied {
         None => "0".to_owned(),
         Some(LogId { leader_id, index }) => {
@@ -222,6 +226,21 @@ fn write_snapshot(file: &File, state: &State) -> Result<(SnapshotMeta, Vec<u8>),
     file.save_snapshot(&meta, state.catalog.level(), &bytes)?;
     tracing::debug!(bytes = bytes.len(), took = ?begun.elapsed(), "the catalog has a new snapshot");
     Ok((meta, bytes))
+}
+
+/// Encodes on a thread that gives way to others: it takes a processor for a second, which changes of the catalog and messages would
+/// wait for. No lock is held meanwhile.
+fn encode_gently(catalog: &Catalog) -> Vec<u8> {
+    let gently = || {
+        // Elsewhere a priority is that of the whole process.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::nice(SNAPSHOT_NICENESS);
+        catalog.encode()
+    };
+    let encoded = std::thread::scope(|scope| {
+        std::thread::Builder::new().spawn_scoped(scope, gently).ok()?.join().ok()
+    });
+    encoded.unwrap_or_else(|| catalog.encode())
 }
 
 /// The reason given when the engine stopped and left none.

@@ -122,7 +122,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The highest format level that this version can apply.
-pub const LEVEL: u32 = 14;
+pub const LEVEL: u32 = 15;
 
 /// What the proposer stamped on a command, so that nobody reads a clock while applying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

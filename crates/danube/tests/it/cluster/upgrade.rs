@@ -7,7 +7,7 @@ use std::process::Command;
 
 const JOBS: &str = "/default/jobs";
 /// The last commit of the format level before the present one. It becomes a tag once there are releases.
-const PREVIOUS: &str = "60c1b0a02e1f7e623a9b3dbe2857f1ea190cef5f";
+const PREVIOUS: &str = "1cfdda621203060df003f66b7f0536a52fec6944";
 
 /// Built once from this repository's history, which takes some minutes; only the binary is kept.
 fn previous_binary() -> String {
