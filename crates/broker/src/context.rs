@@ -117,10 +117,7 @@ impl Context {
             shared: Arc::clone(&self.storage),
             meta: self.meta.clone(),
             dir: self.options.log_dir(),
-            states_every: self
-                .brokers
-                .as_ref()
-                .map(|_| self.options.storage.journal_file_bytes / 2),
+            has_heirs: self.brokers.is_some(),
             retention,
         };
         let shipping = tokio::spawn(shipper.run(move || {

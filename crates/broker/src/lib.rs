@@ -54,7 +54,7 @@ pub use metrics::{metrics_contract, metrics_page};
 pub use node::Addresses;
 pub use options::{
     BrokerOptions, ClusterOptions, ConfigFiles, DispatchOptions, MetricsOptions, Policies, Quota,
-    SecurityOptions, StorageOptions,
+    Recovery, SecurityOptions, StorageOptions,
 };
 pub use restore::{RestoreFailed, restore};
 

@@ -95,6 +95,17 @@ pub struct ClusterOptions {
     pub seeds: Vec<String>,
     /// Whether it waits until it is added to a cluster.
     pub join: bool,
+    /// What a recovery file says.
+    pub recovery: Recovery,
+}
+
+/// What holds for one broker, whatever its cluster has agreed upon.
+#[derive(Debug, Clone, Default)]
+pub struct Recovery {
+    /// The seeds are all that is left of the cluster.
+    pub of_seeds: bool,
+    /// How the load is managed while this broker leads.
+    pub load_manager: Option<danube_catalog::LoadManager>,
 }
 
 /// What one principal may use of a broker, over all its connections; 0 means unlimited.

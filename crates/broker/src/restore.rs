@@ -4,20 +4,24 @@
 //! crash. What was promised and not shipped is passed over, and the broker serves only once the store
 //! knows how far: so no offset is given twice, however soon the next machine is lost.
 //!
+//! Of a whole cluster only the catalog is restored, on one new broker. All others are away for that one, and their topics fail
+//! over to it as on any day.
+//!
 //! Law: a directory that has a log is left as it is, and one that was not finished never starts.
 
 use crate::clock::Clock;
+use crate::cluster;
 use crate::context::Context;
 use crate::options::BrokerOptions;
 use crate::storage;
 use danube_catalog::change::{Command, ConfigureStorage, ConfigureWriteBuffer};
 use danube_catalog::{Catalog, Storage, StorageMode, WriteBuffer};
-use danube_core::{Fault, Incarnation};
+use danube_core::{Fault, Incarnation, NodeId};
 use danube_meta::MetaError;
 use danube_store::OpenError;
 use danube_store::disk::OsDisk;
 use danube_store::started::Started;
-use danube_tier::{Backend, Owner, Place, PlaceError, RestoreError};
+use danube_tier::{Backend, Owner, Place, PlaceError, RestoreError, Restored};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -36,6 +40,12 @@ pub enum RestoreFailed {
     /// There is something else.
     #[error("{} has files already, and no log that this broker has had open; a log is restored on an empty machine", .0.display())]
     NotEmpty(PathBuf),
+    /// It is a cluster's, and this broker cannot go on with one.
+    #[error(
+        "{0} has the logs of a cluster. One broker goes on with all of them: start it with --mode cluster, without \
+         --seed-nodes, --join and --restore-owner stays; others join it afterwards"
+    )]
+    Cluster(String),
     /// The store cannot be opened.
     #[error(transparent)]
     Place(#[from] PlaceError),
@@ -89,6 +99,11 @@ pub async fn restore(
         }
     }
     let store = place.open_patiently()?;
+    let brokers = storage::brokers(&danube_tier::prefixes(&store).await?);
+    let is_first = options.cluster.as_ref().is_some_and(|it| it.seeds.is_empty() && !it.join);
+    if !brokers.is_empty() && (!is_first || owner == Owner::Stays) {
+        return Err(RestoreFailed::Cluster(place.to_string()));
+    }
     std::fs::create_dir_all(&log)
         .map_err(|error| RestoreFailed::Disk { path: log.clone(), error })?;
     UNFINISHED.write(&OsDisk, &log)?;
@@ -98,7 +113,13 @@ pub async fn restore(
         Some(storage::buffer(&at(known, buffer)))
     };
     let url = place.to_string();
-    let found = danube_tier::restore(&store, &url, &log, owner, buffered, progress).await?;
+    let (node, found) = match brokers.is_empty() {
+        true => {
+            let found = danube_tier::restore(&store, &url, &log, owner, buffered, progress);
+            (NodeId::ALONE, found.await?)
+        }
+        false => (cluster::new_node(), catalog_of_cluster(place, brokers, owner).await?),
+    };
     let mut catalog = Catalog::decode(&found.beside)?;
     let known = catalog.write_buffer().map(|known| at(known, buffer));
     let mut configure = |storage| {
@@ -113,15 +134,31 @@ pub async fn restore(
         let change = ConfigureWriteBuffer { buffer: Some(known) };
         catalog.apply(&Command::new(change.into(), Clock::wall()))?;
     }
-    danube_meta::restore(&raft, &catalog)?;
+    danube_meta::restore(&raft, &catalog, node)?;
     if owner != Owner::Stays {
         // It is synced with its directory, by what follows.
         let path = log.join(RESTORED_FILE);
         std::fs::write(&path, []).map_err(|error| RestoreFailed::Disk { path, error })?;
     }
-    // The start that follows passes over what was promised and not shipped.
-    Started { incarnation: found.last_start, accepted: true }.write(&OsDisk, &log)?;
+    // The start that follows passes over what was promised and not shipped; in a cluster each failover does.
+    Started { incarnation: found.last_start, accepted: node.is_alone() }.write(&OsDisk, &log)?;
     Ok(Some(found.bytes))
+}
+
+/// The newest catalog that any of `brokers` has stored below `root`, or one that was alone before.
+async fn catalog_of_cluster(
+    root: &Place,
+    brokers: Vec<NodeId>,
+    owner: Owner,
+) -> Result<Restored, RestoreFailed> {
+    let mut logs = Vec::new();
+    for node in brokers.into_iter().chain([NodeId::ALONE]) {
+        let place = storage::place(&storage_at(root), node)?;
+        logs.push((place.open_patiently()?, place.to_string()));
+    }
+    let beside = danube_tier::newest_beside(&logs, owner).await?;
+    let beside = beside.ok_or_else(|| RestoreError::Nothing(root.to_string()))?;
+    Ok(Restored { bytes: beside.len() as u64, beside, last_start: Incarnation(0) })
 }
 
 /// Waits until the store has a log that was restored, if this is one. Until then another restore would begin with the same

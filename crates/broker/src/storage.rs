@@ -331,8 +331,8 @@ pub(crate) struct Shipper {
     pub dir: PathBuf,
     /// Which older messages stay here.
     pub retention: watched::Receiver<LocalRetention>,
-    /// In a cluster: the bytes after which a state is stored. What came since the last one is what a failover has to read.
-    pub states_every: Option<u64>,
+    /// Whether another broker may take over its topics.
+    pub has_heirs: bool,
     /// Cuts the journal for a write buffer, from a frame on.
     pub buffer_cutter: Box<dyn Fn(u64) -> Option<Cutter> + Send + Sync>,
     /// Stops the topics that have failed over, or may have.
@@ -391,8 +391,8 @@ impl Shipper {
         self.rejoin().await;
         let (tell, told) = watched::channel(Shipped::default());
         let mut shipping = Shipping::new(store, run, beside(self.meta.clone()), tell);
-        if let Some(bytes) = self.states_every {
-            shipping = shipping.with_states_every(bytes);
+        if self.has_heirs {
+            shipping = shipping.with_a_state_for_each_file();
         }
         let shipping = match self.shared.disk.get() {
             Some(disk) => shipping.leaving(Arc::clone(disk), self.retention.clone()),
@@ -538,6 +538,11 @@ pub(crate) fn place(storage: &Storage, node: NodeId) -> Result<Place, PlaceError
 /// Where the log of `node` is below the root.
 pub(crate) fn prefix(node: NodeId) -> String {
     if node.is_alone() { String::new() } else { format!("broker-{node}") }
+}
+
+/// The brokers whose logs are below these prefixes.
+pub(crate) fn brokers(prefixes: &[String]) -> Vec<NodeId> {
+    prefixes.iter().filter_map(|it| it.strip_prefix("broker-")?.parse().ok()).map(NodeId).collect()
 }
 
 /// As [`place`], with the broker's own directory where that is below a shared one.

@@ -376,6 +376,12 @@ impl Catalog {
         &self.load_manager
     }
 
+    /// The same with other settings of the load manager.
+    #[must_use]
+    pub fn with_load_manager(&self, set: LoadManager) -> Catalog {
+        Catalog { load_manager: set.into(), ..self.clone() }
+    }
+
     /// What was set for the log on each broker's own disk.
     pub fn wal(&self) -> Wal {
         self.wal

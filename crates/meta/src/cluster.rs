@@ -127,6 +127,7 @@ impl Cluster {
     pub(crate) fn join(&self, new: Identity) -> Result<(), Fault> {
         let mut identity = self.identity();
         if identity.cluster.is_none() {
+            let new = Identity { recovered: identity.recovered.clone(), ..new };
             let saved = self.file.save_identity(&new);
             saved.map_err(|error| Fault::internal(format!("the catalog's file: {error}")))?;
             *identity = new;
@@ -218,7 +219,7 @@ impl Cluster {
         match (&letter.cluster, ours) {
             _ if matches!(letter.ask, Ask::Who) || is_asked_to_join => Ok(()),
             (Some(theirs), None) if letter.ask.is_for_members() => self
-                .join(Identity { cluster: Some(theirs.clone()), founded: None })
+                .join(Identity { cluster: Some(theirs.clone()), ..Identity::default() })
                 .map_err(Refusal::Fault),
             (theirs, ours) if *theirs == ours => Ok(()),
             (theirs, ours) => {

@@ -14,7 +14,7 @@ use redb::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File as OsFile, TryLockError};
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ const STATE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("raft_state
 /// The last two snapshots: 0 or 1, and the number of a part, to the part.
 const PARTS: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("raft_snapshot_parts");
 /// Bytes of a part. The consensus, with its heartbeats, waits while one is written.
-const PART_LEN: usize = 500_000;
+const PART_LEN: usize = 125_000;
 /// The format level from which on brokers read parts.
 const PARTS_LEVEL: u32 = 14;
 
@@ -58,6 +58,9 @@ pub(crate) struct Identity {
     /// With whom it is founded, by their addresses, where this node founds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founded: Option<BTreeMap<u64, String>>,
+    /// The seed nodes of the recovery file that it was started with last.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub recovered: BTreeSet<String>,
 }
 
 /// What a read or write of the file can fail with.
@@ -190,6 +193,21 @@ impl File {
         self.put(&[(KEY_IDENTITY, &encode(identity))])
     }
 
+    /// Saves the identity together with an entry that no leader has made, and a vote above it.
+    pub(crate) fn save_recovery(
+        &self,
+        identity: &Identity,
+        forced: Option<(Entry, Vote)>,
+    ) -> Result<(), FileError> {
+        let write = self.begin_write()?;
+        write.open_table(STATE)?.insert(KEY_IDENTITY, encode(identity).as_slice())?;
+        if let Some((entry, vote)) = forced {
+            write.open_table(STATE)?.insert(KEY_VOTE, encode(&vote).as_slice())?;
+            write.open_table(LOG)?.insert(entry.log_id.index, encode(&entry).as_slice())?;
+        }
+        Ok(write.commit()?)
+    }
+
     pub(crate) fn vote(&self) -> Result<Option<Vote>, FileError> {
         self.get(KEY_VOTE)
     }
@@ -248,6 +266,10 @@ impl File {
         Ok(write.commit()?)
     }
 
+    pub(crate) fn snapshot_meta(&self) -> Result<Option<SnapshotMeta>, FileError> {
+        self.get(KEY_SNAPSHOT_META)
+    }
+
     pub(crate) fn snapshot(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, FileError> {
         let read = self.database.begin_read()?;
         let state = read.open_table(STATE)?;
@@ -278,10 +300,7 @@ impl File {
     ) -> Result<(), FileError> {
         let _alone = self.saving.lock();
         // The leader's may have come while this one was made.
-        if self
-            .get::<SnapshotMeta>(KEY_SNAPSHOT_META)?
-            .is_some_and(|it| it.last_log_id > meta.last_log_id)
-        {
+        if self.snapshot_meta()?.is_some_and(|it| it.last_log_id > meta.last_log_id) {
             return Ok(());
         }
         if level < PARTS_LEVEL {

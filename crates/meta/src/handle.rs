@@ -49,6 +49,8 @@ pub struct ClusterOptions {
     pub address: String,
     /// The addresses of the brokers that form the cluster together, with its own.
     pub seeds: Vec<String>,
+    /// Whether a person says that they are all that is left of the cluster.
+    pub recovers: bool,
     /// Whether it waits until somebody adds it to a cluster.
     pub waits: bool,
     /// The way to the others.

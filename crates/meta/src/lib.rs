@@ -30,6 +30,7 @@ mod network;
 mod node;
 mod peers;
 mod published;
+mod recovery;
 mod restore;
 #[cfg(test)]
 mod tests;

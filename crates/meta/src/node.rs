@@ -6,7 +6,7 @@
 //!
 //! Law: when the node reports ready, it has applied everything that was ever confirmed by then.
 
-use crate::cluster::{Cluster, Post, fault};
+use crate::cluster::{Cluster, Heard, Post, fault};
 use crate::error::MetaError;
 use crate::file::{File, Identity};
 use crate::forming::{Next, next};
@@ -16,6 +16,7 @@ use crate::machine::Machine;
 use crate::network::Network;
 use crate::peers::{Ask, Enrol, Pending, Who};
 use crate::published::Published;
+use crate::recovery::recover;
 use crate::types::{Batch, Raft};
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
@@ -24,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Log entries that stay after a snapshot, for a peer that is a little behind: alone, and in a cluster.
 const ENTRIES_KEPT: u64 = 100;
@@ -44,8 +45,10 @@ const SNAPSHOT_PART: u64 = 1 << 20;
 const SNAPSHOT_PART_MS: u64 = 30_000;
 /// Voters stand for a leader that has ended one after the other, so far apart.
 const STAND_APART: Duration = Duration::from_millis(75);
+/// Two looks at a leader that is silent are so far apart, and the second one decides.
+const PROBES_APART: Duration = Duration::from_millis(300);
 /// A new file is for this node.
-pub(crate) const FIRST_NODE: u64 = NodeId::ALONE.0;
+const FIRST_NODE: u64 = NodeId::ALONE.0;
 
 /// What the node is asked.
 #[derive(Debug)]
@@ -113,7 +116,6 @@ fn start(
                 .to_owned(),
         ));
     }
-    let term_before = file.vote().map_err(read)?.map_or(0, |vote| vote.leader_id().term);
     let machine = Machine::load(Arc::clone(&file), Arc::clone(published))
         .map_err(read)?
         .map_err(|fault| MetaError::Unreadable { dir: options.dir.clone(), fault })?;
@@ -122,7 +124,13 @@ fn start(
         None => Default::default(),
         Some(of) => ((of.address.clone(), of.seeds.clone()), Some(Arc::clone(&of.peers))),
     };
-    let cluster = Cluster::new(node, at, peers, (file, identity), Arc::clone(published));
+    let cluster =
+        Cluster::new(node, at, peers, (Arc::clone(&file), identity), Arc::clone(published));
+    if let Some(of) = &options_cluster {
+        let left = if of.recovers { &*of.seeds } else { &[] };
+        runtime.block_on(recover(&cluster, &file, left)).map_err(not_started)?;
+    }
+    let term_before = file.vote().map_err(read)?.map_or(0, |vote| vote.leader_id().term);
     let started = runtime.block_on(async {
         let started = async {
             match options_cluster {
@@ -220,18 +228,13 @@ async fn meet(
     let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     if initialised {
         // One that was alone until now is the first of a cluster, with all that it has.
-        let new = Identity { cluster: Some(new_cluster), founded: None };
+        let new = Identity { cluster: Some(new_cluster), ..Identity::default() };
         cluster.join(new).map_err(|fault| fault.message)?;
     } else {
         form(cluster, &raft, (new_cluster, waits), &mut tell).await?;
     }
     announce(cluster, &raft, &mut tell).await;
-    let is_alone = {
-        let metrics = raft.metrics();
-        let known = metrics.borrow();
-        known.membership_config.voter_ids().all(|voter| voter == cluster.node)
-    };
-    if is_alone {
+    if votes_alone(cluster, &raft) {
         raft.trigger().elect().await.map_err(|error| error.to_string())?;
     }
     while let Err(why) = cluster.catch_up().await {
@@ -241,6 +244,10 @@ async fn meet(
         tell(why.message);
     }
     Ok(raft)
+}
+
+fn votes_alone(cluster: &Cluster, raft: &Raft) -> bool {
+    raft.metrics().borrow().membership_config.voter_ids().all(|voter| voter == cluster.node)
 }
 
 /// Stands for election as soon as the others will vote, where the leader refuses connections: the engine would wait as long again,
@@ -260,7 +267,7 @@ async fn succeed(cluster: Arc<Cluster>, raft: Raft) {
             .find(|(it, _)| *it == cluster.node);
         let patience =
             Duration::from_millis(ELECTION_MS.1) + STAND_APART * turn.map_or(0, |(_, turn)| turn);
-        if timeout(patience, led.changed()).await.is_ok() || turn.is_none() {
+        if timeout(patience - PROBES_APART, led.changed()).await.is_ok() || turn.is_none() {
             continue;
         }
         let Some((leader, at)) =
@@ -268,12 +275,23 @@ async fn succeed(cluster: Arc<Cluster>, raft: Raft) {
         else {
             continue;
         };
-        let answer =
-            timeout(LOOK_TIMEOUT, cluster.ask::<Who>((None, &at.addr), Ask::Who, &[])).await;
-        let has_ended = answer.is_ok_and(|answer| answer.is_err_and(|unsent| unsent.is_refused));
-        if has_ended && raft.metrics().borrow().current_leader == Some(*leader) {
-            // An engine that has stopped has said why.
-            let _ = raft.trigger().elect().await;
+        let has_ended = async || {
+            let answer = timeout(LOOK_TIMEOUT, cluster.ask::<Who>((None, &at.addr), Ask::Who, &[]));
+            answer.await.is_ok_and(|answer| answer.is_err_and(|unsent| unsent.is_refused))
+        };
+        let (since, had_ended) = (Instant::now(), has_ended().await);
+        if timeout_at(since + PROBES_APART, led.changed()).await.is_ok()
+            || !has_ended().await
+            || raft.metrics().borrow().current_leader != Some(*leader)
+        {
+            continue;
+        }
+        // An engine that has stopped has said why.
+        let _ = raft.trigger().elect().await;
+        let elected = raft.wait(Some(STAND_APART)).current_leader(cluster.node, "to lead").await;
+        if elected.is_ok() && had_ended {
+            // It has refused for so long already, and need not be watched for as long again.
+            cluster.heard().insert(*leader, Heard { at: since, refused: 2 });
         }
     }
 }
@@ -288,15 +306,18 @@ async fn form(
     let mut metrics = raft.metrics();
     let mut asked = false;
     while !raft.is_initialized().await.map_err(|error| error.to_string())? {
-        let Identity { cluster: belongs_to, founded } = cluster.identity().clone();
+        let Identity { cluster: belongs_to, founded, .. } = cluster.identity().clone();
         if let Some(members) = founded {
             let nodes = members.into_iter().map(|(node, at)| (node, BasicNode::new(at)));
             let nodes: BTreeMap<u64, BasicNode> = nodes.collect();
             raft.initialize(nodes).await.map_err(|error| error.to_string())?;
             return Ok(());
         }
-        let found =
-            |members| Identity { cluster: Some(new_cluster.clone()), founded: Some(members) };
+        let found = |members| Identity {
+            cluster: Some(new_cluster.clone()),
+            founded: Some(members),
+            ..Identity::default()
+        };
         if belongs_to.is_some() || asked {
             tell("its cluster has not sent the catalog yet".to_owned());
         } else if waits {
@@ -360,7 +381,7 @@ async fn announce(cluster: &Arc<Cluster>, raft: &Raft, tell: &mut impl FnMut(Str
         if members.is_empty() || known.is_none_or(|address| *address == cluster.address) {
             return;
         }
-        if members.len() == 1 {
+        if votes_alone(cluster, raft) {
             let me = Enrol::Add { node: cluster.node, address: cluster.address.clone() };
             let _ = raft.trigger().elect().await;
             if cluster.enrol(&me).await.is_ok() {

@@ -14,8 +14,10 @@ use std::sync::Arc;
 
 pub(crate) mod aligned;
 pub(crate) mod large;
+mod scratch;
 mod uncached;
 
+pub use scratch::ScratchDisk;
 pub use uncached::UncachedFile;
 
 /// Most slices of one `pwritev`; Linux refuses more than 1024.

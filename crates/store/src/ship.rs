@@ -147,6 +147,11 @@ impl Cutter {
         self.shared.shipped_below.store(below, Release);
     }
 
+    /// How many journal files were sealed so far; with each a base begins later.
+    pub fn files_sealed(&self) -> u64 {
+        self.shared.counters.files_sealed.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Says that everything up to this log sequence number can be restored from elsewhere: who has waited for that
     /// is answered.
     pub fn safe(&self, end: u64) {

@@ -9,6 +9,7 @@ use crate::objects::data;
 use crate::place::Store;
 use crate::restore::{NOTES, RestoreError, leave};
 use danube_store::BaseFile;
+use danube_store::disk::OsDisk;
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
@@ -59,7 +60,7 @@ impl Inheritance {
         let below = |prefix: &str, file| Path::from(format!("{prefix}/{}", data(file)));
         let copies = futures::stream::iter(files).map(|(there, here)| async move {
             root.copy(&below(former, there), &below(own, here)).await?;
-            leave(&self.states.store, data(here), here.path.clone()).await
+            leave(&self.states.store, data(here), here.path.clone(), &OsDisk).await
         });
         copies.buffer_unordered(NOTES).try_collect().await
     }

@@ -31,7 +31,7 @@ pub use objects::OBJECT_VERSION;
 pub use owner::{OWNER_FILE, OwnerError, begin};
 pub use place::{Backend, Place, PlaceError, Store};
 pub use probe::{Check, Finding, Report, probe};
-pub use restore::{Owner, RestoreError, Restored, restore};
+pub use restore::{Owner, RestoreError, Restored, newest_beside, prefixes, restore};
 pub use ship::{Beside, ShipError, Shipped, Shipping};
 pub use survey::{LogNote, Sum, Survey, survey};
 pub use sweep::keep_sweeping;

@@ -17,6 +17,7 @@ use object_store::{Error, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::SystemTime;
 use std::{fs, io};
 
 /// Name of the file that says which logs a broker has begun, beside its journal.
@@ -128,16 +129,17 @@ pub(crate) async fn newest(store: &Store) -> Result<Option<u64>, Error> {
     Ok((next > 1).then_some(next - 1))
 }
 
-/// The newest state that there is, with its log.
-pub(crate) async fn newest_state(store: &Store) -> Result<Option<(u64, State)>, Error> {
+/// The newest state that there is, with its log and when it was stored.
+pub(crate) async fn newest_state(store: &Store) -> Result<Option<(u64, SystemTime, State)>, Error> {
     let states = store.list(Some(&Path::from(STATES))).map_ok(|object| object.location);
     let states: BTreeSet<Path> = states.try_collect().await?;
     for path in states.iter().rev() {
         let Some((run, _)) = objects::state_of(path) else { continue };
-        let bytes = store.get(path).await?.bytes().await?;
+        let object = store.get(path).await?;
+        let (stored, bytes) = (object.meta.last_modified.into(), object.bytes().await?);
         let state = open(&bytes).filter(|(kind, _)| *kind == Kind::State);
         match state.and_then(|(_, body)| State::decode(&body)) {
-            Some(state) => return Ok(Some((run, state))),
+            Some(state) => return Ok(Some((run, stored, state))),
             None => tracing::warn!(%path, "a state of a log is damaged; an earlier one is taken"),
         }
     }
@@ -146,8 +148,8 @@ pub(crate) async fn newest_state(store: &Store) -> Result<Option<(u64, State)>, 
 
 /// Ends log `run`: nothing counts that its owner adds from now on.
 pub(crate) async fn seal(store: &Store, run: u64) -> Result<(), Error> {
-    let begun = newest_state(store).await?.filter(|(of, _)| *of == run);
-    let from = begun.map_or(1, |(_, state)| state.from);
+    let begun = newest_state(store).await?.filter(|(of, ..)| *of == run);
+    let from = begun.map_or(1, |(.., state)| state.from);
     let listed =
         store.list_with_offset(Some(&objects::log(run)), &entry(run, from.saturating_sub(1)));
     let listed = listed.map_ok(|object| object.location).try_collect::<BTreeSet<_>>().await?;

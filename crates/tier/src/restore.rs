@@ -13,6 +13,7 @@ use crate::owner::{self, OwnerError, newest, newest_state};
 use crate::place::Store;
 use bytes::Bytes;
 use danube_core::Incarnation;
+use danube_store::disk::{Disk, OsDisk, ScratchDisk};
 use danube_store::{Rebuild, RebuildError};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
@@ -37,6 +38,8 @@ pub enum Owner {
     Gone,
     /// It is not asked: from now on it can add nothing.
     Ended,
+    /// The same, for an heir that only reads what is restored, and begins anew after a crash: nothing is synced.
+    Away,
     /// It goes on, and this is a copy of what it had.
     Stays,
 }
@@ -116,19 +119,16 @@ pub async fn restore(
 ) -> Result<Restored, RestoreError> {
     let nothing = || RestoreError::Nothing(place.to_owned());
     let run = newest(store).await?.ok_or_else(nothing)?;
-    if owner == Owner::Gone
-        && let Some(seconds) = written_ago(store).await?
-    {
-        return Err(RestoreError::Alive { place: place.to_owned(), seconds });
-    }
+    check_gone(store, place, owner).await?;
     if owner != Owner::Stays {
         // Before the states are looked for: one that comes later is of no use to who stores it.
         owner::seal(store, run).await?;
     }
-    let (begun, state) = newest_state(store).await?.ok_or_else(nothing)?;
+    let (begun, _, state) = newest_state(store).await?.ok_or_else(nothing)?;
     let taken = |at: Path| move |error| RestoreError::Object { at, error };
-    let mut new =
-        Rebuild::begin(dir, &state.checkpoint).map_err(taken(crate::objects::state(begun, 0)))?;
+    let disk: &dyn Disk = if owner == Owner::Away { &ScratchDisk } else { &OsDisk };
+    let new = Rebuild::begin(dir, &state.checkpoint);
+    let mut new = new.map_err(taken(crate::objects::state(begun, 0)))?.on(disk);
     let mut bytes = state.checkpoint.len() as u64;
     let files = state.files.iter().map(|(number, at)| (new.path(*number), Path::from(&**at)));
     let files = futures::stream::iter(files.collect::<Vec<_>>());
@@ -141,8 +141,9 @@ pub async fn restore(
                 progress(bytes);
             }
         }
-        Owner::Gone | Owner::Ended => {
-            let files = files.map(|(path, at)| leave(store, at, path)).buffer_unordered(NOTES);
+        Owner::Gone | Owner::Ended | Owner::Away => {
+            let files =
+                files.map(|(path, at)| leave(store, at, path, disk)).buffer_unordered(NOTES);
             files.try_collect::<()>().await?;
         }
     }
@@ -173,10 +174,58 @@ pub async fn restore(
         beside = buffer.recover(place, begun, &mut new).await?.unwrap_or(beside);
     }
     let last_start = new.finish().map_err(taken(crate::objects::log(begun)))?;
-    if owner != Owner::Stays {
+    if matches!(owner, Owner::Gone | Owner::Ended) {
         owner::inherit(store, place, dir, run).await?;
     }
     Ok(Restored { beside, last_start, bytes })
+}
+
+/// What was last known beside any of these logs, each with its place; nothing is changed there.
+///
+/// # Errors
+/// See [`RestoreError`]; `Alive` only with [`Owner::Gone`].
+pub async fn newest_beside(
+    logs: &[(Store, String)],
+    owner: Owner,
+) -> Result<Option<Bytes>, RestoreError> {
+    let mut found = Vec::new();
+    for (store, place) in logs {
+        check_gone(store, place, owner).await?;
+        let Some((run, stored, state)) = newest_state(store).await? else { continue };
+        found.push((stored, state.beside));
+        for at in (state.from..).map(|number| entry(run, number)) {
+            let object = match store.get(&at).await {
+                Err(Error::NotFound { .. }) => break,
+                object => object?,
+            };
+            let stored = object.meta.last_modified.into();
+            match read_entry(object.bytes().await?) {
+                Entry::Fence => break,
+                Entry::Beside(beside) => found.push((stored, beside)),
+                Entry::Cut(_) => {}
+            }
+            found = found.into_iter().max_by_key(|(stored, _)| *stored).into_iter().collect();
+        }
+    }
+    Ok(found.into_iter().max_by_key(|(stored, _)| *stored).map(|(_, beside)| beside))
+}
+
+async fn check_gone(store: &Store, place: &str, owner: Owner) -> Result<(), RestoreError> {
+    if owner == Owner::Gone
+        && let Some(seconds) = written_ago(store).await?
+    {
+        return Err(RestoreError::Alive { place: place.to_owned(), seconds });
+    }
+    Ok(())
+}
+
+/// The names of what is right below the root of `store` and has objects below it.
+///
+/// # Errors
+/// The store refuses.
+pub async fn prefixes(store: &Store) -> Result<Vec<String>, RestoreError> {
+    let listed = store.list_with_delimiter(None).await?.common_prefixes;
+    Ok(listed.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
 }
 
 /// How many seconds ago somebody wrote, if that was just now.
@@ -191,15 +240,24 @@ async fn written_ago(store: &Store) -> Result<Option<u64>, Error> {
 }
 
 /// Has a file be where it is, and says so on this disk.
-pub(crate) async fn leave(store: &Store, at: Path, path: PathBuf) -> Result<(), RestoreError> {
-    let note = away::stand_in(store, &at).await?;
-    let path = away::note_path(&path);
-    let written = async {
-        let mut file = tokio::fs::File::create(&path).await?;
-        file.write_all(&note).await?;
-        file.sync_all().await
-    };
-    written.await.map_err(|error| RestoreError::Disk { path, error })
+pub(crate) async fn leave(
+    store: &Store,
+    at: Path,
+    path: PathBuf,
+    disk: &'static dyn Disk,
+) -> Result<(), RestoreError> {
+    let (note, path) = (away::stand_in(store, &at).await?, away::note_path(&path));
+    let to = path.clone();
+    let written = tokio::task::spawn_blocking(move || {
+        // An heir that has died may have left one.
+        let _ = disk.remove(&to);
+        let file = disk.create(&to)?;
+        file.write_at(0, &mut [io::IoSlice::new(&note)]).and_then(|()| file.sync_data())
+    });
+    written
+        .await
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(|error| RestoreError::Disk { path, error })
 }
 
 async fn download(store: &Store, at: Path, path: PathBuf) -> Result<u64, RestoreError> {

@@ -134,6 +134,8 @@ pub struct Shipping {
     /// Bytes since the last state, and when that was.
     since: (u64, Option<Instant>),
     states_every: u64,
+    /// Files that were sealed when the last state was taken, where each is to be followed by one.
+    sealed: Option<u64>,
     /// States in a row before which nothing was written.
     idle_states: u8,
     /// The number in the name of the last state.
@@ -179,6 +181,7 @@ impl Shipping {
             begins_again: None,
             since: (0, None),
             states_every: STATE_BYTES,
+            sealed: None,
             files: watch::Sender::default(),
             journal_end: watch::Sender::new(0),
             shipped: Shipped::default(),
@@ -192,6 +195,12 @@ impl Shipping {
     #[must_use]
     pub fn with_states_every(self, bytes: u64) -> Shipping {
         Shipping { states_every: bytes, ..self }
+    }
+
+    /// Has a restore begin later as soon as a journal file is sealed: a failover copies all that came since.
+    #[must_use]
+    pub fn with_a_state_for_each_file(self) -> Shipping {
+        Shipping { sealed: Some(0), ..self }
     }
 
     /// Has files leave `disk` that the store has and `retention` does not keep; they are read from there then.
@@ -253,7 +262,9 @@ impl Shipping {
             {
                 self.begin(next);
             }
-            if work.is_none() && self.is_state_due() {
+            let sealed = self.sealed.map(|_| cutter.files_sealed());
+            if work.is_none() && (self.is_state_due() || sealed != self.sealed) {
+                self.sealed = sealed;
                 let (bases, beside) = (Arc::clone(&bases), Arc::clone(&self.beside));
                 work = Some(Box::pin(async move {
                     // In this order, so that what is beside knows of all that is in the base.

@@ -20,7 +20,7 @@ pub(super) async fn show(
     _: proto::ClusterBalanceRequest,
 ) -> Result<proto::ClusterBalanceResponse, Fault> {
     clustered(context)?;
-    let (reports, view) = (load::reports(context).await, context.meta.view());
+    let (reports, view) = (load::reports(context).await, load::view(context));
     let scales = Scales::new(&view, &reports);
     let (mean, deviation) = scales.spread();
     let scores = || scales.loads.values().map(|load| load.score);
@@ -50,7 +50,7 @@ pub(super) async fn trigger(
     clustered(context)?;
     let most = request.max_moves.map_or(MOVES_MAX, |most| (most as usize).min(MOVES_MAX));
     let reports = load::reports(context).await;
-    let plan = Scales::new(&context.meta.view(), &reports).plan(most, |_| true);
+    let plan = Scales::new(&load::view(context), &reports).plan(most, |_| true);
     let begun = if request.dry_run { 0 } else { load::begin(context, &plan).await };
     let proposed = plan.iter().flat_map(|it| {
         it.topics.iter().map(|(name, assign)| proto::ProposedMove {

@@ -17,7 +17,7 @@ use danube_catalog::change::{CopiedTopic, TakeOver};
 use danube_catalog::{Catalog, Failover, Topic};
 use danube_core::intent::Persistence;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
-use danube_store::disk::OsDisk;
+use danube_store::disk::ScratchDisk;
 use danube_store::{Copied, Store, StoreOptions, TopicLog};
 use danube_tier::{AwayDisk, Inheritance, Owner, Place, RestoreError};
 use futures::StreamExt;
@@ -134,7 +134,7 @@ impl Restored {
         orphans: &[Orphan],
         dir: &Path,
     ) -> Result<Restored, Fault> {
-        let disk = AwayDisk::new(Arc::new(OsDisk), Handle::current());
+        let disk = AwayDisk::new(Arc::new(ScratchDisk), Handle::current());
         let called_off = topics.until(|view| !orphans.iter().any(|it| it.is_pending_in(view)));
         let was_shipped = Handle::current().block_on(async {
             tokio::select! {
@@ -332,8 +332,7 @@ async fn restore(
         topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
     });
     let buffer = |_: &[u8]| view.write_buffer().filter(|_| is_buffered).map(storage::buffer);
-    match danube_tier::restore(&store, &place.to_string(), dir, Owner::Ended, buffer, |_| {}).await
-    {
+    match danube_tier::restore(&store, &place.to_string(), dir, Owner::Away, buffer, |_| {}).await {
         Ok(_) => Ok(true),
         Err(RestoreError::Nothing(_)) => Ok(false),
         Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),

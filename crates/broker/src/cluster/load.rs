@@ -105,19 +105,25 @@ pub(crate) async fn begin(topics: &Topics, moves: &[Move]) -> usize {
     ends.iter().flatten().count()
 }
 
+/// The catalog as this broker manages the load by it: with what its recovery file says, if it has one.
+pub(crate) fn view(topics: &Topics) -> Arc<Catalog> {
+    let own = topics.options.cluster.as_ref().and_then(|it| it.recovery.load_manager.clone());
+    let view = topics.meta.view();
+    own.map_or(Arc::clone(&view), |own| Arc::new(view.with_load_manager(own)))
+}
+
 /// Manages the load whenever this broker leads; never ends.
 pub(super) async fn run(topics: Arc<Topics>) {
     let mut balancer = Balancer::default();
-    let interval = |view: &Catalog| view.load_manager().rules().load_report_interval_seconds;
+    let interval = || view(&topics).load_manager().rules().load_report_interval_seconds;
     loop {
-        let seconds = interval(&topics.meta.view());
+        let seconds = interval();
         let _ =
-            timeout(Duration::from_secs(seconds), topics.until(|view| interval(view) != seconds))
-                .await;
+            timeout(Duration::from_secs(seconds), topics.until(|_| interval() != seconds)).await;
         if !topics.meta.stats().leads {
             continue;
         }
-        let (reports, view) = (reports(&topics).await, topics.meta.view());
+        let (reports, view) = (reports(&topics).await, view(&topics));
         let scales = Scales::new(&view, &reports);
         for change in scales.busy() {
             if topics.meta.propose(change, Clock::wall()).await.is_ok() {

@@ -100,11 +100,11 @@ impl Joining<'_> {
         let (tell, mut told) = watched::channel(None::<Waiting>);
         let serve = letters::serve(listener, options.security.tls.clone(), brokers.gate())?;
         let joining = danube_meta::ClusterOptions {
-            // Never that of a broker which is alone.
-            new_node: NodeId(random() >> (u64::BITS - NODE_BITS) | 2),
+            new_node: new_node(),
             new_cluster: format!("{:016x}{:016x}", random(), random()),
             address,
             seeds: cluster.seeds.clone(),
+            recovers: cluster.recovery.of_seeds,
             waits: cluster.join,
             peers: Arc::new(letters::Letters(Arc::clone(&brokers.links))),
             serve,
@@ -176,6 +176,11 @@ pub(crate) fn raft_address(
 fn advertised_host(options: &BrokerOptions) -> Option<&str> {
     let (host, _) = options.advertised_addr.as_deref()?.rsplit_once(':')?;
     host.rsplit("://").next()
+}
+
+/// The number of a new broker; never that of one which is alone.
+pub(crate) fn new_node() -> NodeId {
+    NodeId(random() >> (u64::BITS - NODE_BITS) | 2)
 }
 
 /// A number that nobody else has made.

@@ -16,11 +16,6 @@ const FLAGS: &[(&str, &str, &[&str])] = &[
     ("edge-name", EDGE, &[]),
     ("edge-token", EDGE, &[]),
     ("mqtt-addr", EDGE, &[]),
-    (
-        "recovery-config",
-        "is for clusters that lost their quorum, which this version does not mend",
-        &[],
-    ),
 ];
 const EDGE: &str = "is for edge nodes, which this version cannot be";
 

@@ -1,5 +1,5 @@
 //! The configuration of `danube start`: defaults, then the YAML file, then `DANUBE_*` variables,
-//! then flags; what comes later wins, key by key.
+//! then flags, then a recovery file; what comes later wins, key by key.
 //!
 //! ```text
 //! BrokerOptions::default() ─▶ file.rs ─▶ environment.rs ─▶ flags   (each a `Source`)
@@ -16,6 +16,7 @@ mod hidden;
 mod keys;
 mod later;
 mod layer;
+mod recovery;
 #[cfg(test)]
 mod reference;
 mod resolve;
@@ -77,6 +78,9 @@ pub struct Flags {
     /// A YAML file with any of these and more keys
     #[arg(long, value_name = "FILE")]
     pub config_file: Option<PathBuf>,
+    /// The same, which wins over flags, for a bad day: its seed_nodes are all that is left of the cluster
+    #[arg(long, value_name = "FILE")]
+    pub recovery_config: Option<PathBuf>,
     /// How log lines on stderr look: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
@@ -163,7 +167,14 @@ impl Settings {
         for source in environment.sources.into_iter().chain(flags.sources()) {
             figment = figment.merge(source);
         }
-        let settings = resolve::resolve(&figment)?;
+        let (mut recovery, recovered) = (Default::default(), flags.recovery_config.as_deref());
+        if let Some((source, said)) = recovered.map(recovery::read).transpose()? {
+            (figment, recovery) = (figment.merge(source), said);
+        }
+        let mut settings = resolve::resolve(&figment)?;
+        if let Some(cluster) = &mut settings.broker.cluster {
+            cluster.recovery = recovery;
+        }
         Ok(Settings { unknown_variables: environment.unknown, ..settings })
     }
 }

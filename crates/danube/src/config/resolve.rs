@@ -205,7 +205,8 @@ impl Check<'_> {
         let seeds = seeds.unwrap_or_default();
         let seeds =
             seeds.iter().map(|seed| self.host_and_port("seed_nodes", seed, "broker-1:7650"));
-        Ok(Some(ClusterOptions { raft_addr, seeds: seeds.collect::<Result<_, _>>()?, join }))
+        let seeds = seeds.collect::<Result<_, _>>()?;
+        Ok(Some(ClusterOptions { raft_addr, seeds, join, recovery: Default::default() }))
     }
 
     fn intent(&self, name: &str) -> Result<Intent, Failure> {

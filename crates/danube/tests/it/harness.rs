@@ -144,6 +144,11 @@ impl Node {
         self.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     }
 
+    /// Has its next starts take these as well.
+    pub fn add_flags(&mut self, flags: &[&str]) {
+        self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    }
+
     /// Starts it again with the same data directory, ports and flags; it must be stopped.
     pub fn restart(&mut self) {
         assert!(self.running.is_none(), "stop the node before starting it again");

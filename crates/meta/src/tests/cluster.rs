@@ -69,6 +69,7 @@ struct As<'a> {
     number: u64,
     seeds: &'a [&'a str],
     waits: bool,
+    recovers: bool,
 }
 
 async fn open(net: &Net, node: &Node, how: As<'_>, told: Option<mpsc::Sender<Waiting>>) -> Meta {
@@ -79,6 +80,7 @@ async fn open(net: &Net, node: &Node, how: As<'_>, told: Option<mpsc::Sender<Wai
         address: node.address.clone(),
         seeds: how.seeds.iter().map(ToString::to_string).collect(),
         waits: how.waits,
+        recovers: how.recovers,
         peers: Arc::new(Way(net.clone(), node.address.clone())),
         serve: Box::new(move |post| {
             taken.0.lock().unwrap().posts.insert(at, post);
@@ -118,7 +120,7 @@ const SEEDS: [&str; 3] = ["a", "b", "c"];
 
 async fn three(net: &Net) -> [(Node, Meta); 3] {
     let nodes = SEEDS.map(node);
-    let how = |number| As { number, seeds: &SEEDS, waits: false };
+    let how = |number| As { number, seeds: &SEEDS, waits: false, ..As::default() };
     let (a, b, c) = tokio::join!(
         open(net, &nodes[0], how(30), None),
         open(net, &nodes[1], how(10), None),
@@ -152,7 +154,9 @@ async fn three_that_start_together_are_one_cluster_and_miss_none_of_them() {
     close(&net, &node, meta).await;
     make(&left[0].1, "/default/without-it").await;
     // What it missed it has before anybody sees it.
-    let back = open(&net, &node, As { number: 99, seeds: &SEEDS, waits: false }, None).await;
+    let back =
+        open(&net, &node, As { number: 99, seeds: &SEEDS, waits: false, ..As::default() }, None)
+            .await;
     assert_eq!(back.node(), leader, "its number stays");
     assert!(back.view().topic(&topic("/default/without-it")).is_some());
     left.push((node, back));
@@ -201,7 +205,8 @@ async fn one_that_was_alone_grows_and_gives_way() {
     // Another one waits until it is added, and says as whom.
     let second = node("b");
     let (told, mut waits) = mpsc::channel(16);
-    let opening = open(&net, &second, As { number: 7, seeds: &[], waits: true }, Some(told));
+    let opening =
+        open(&net, &second, As { number: 7, seeds: &[], waits: true, ..As::default() }, Some(told));
     let adding = async {
         let Waiting { node, what } = waits.recv().await.expect("it says that it waits");
         assert!(what.contains("add-node --node-addr b"), "{what}");
@@ -223,7 +228,12 @@ async fn one_that_was_alone_grows_and_gives_way() {
     let stranger = node("b");
     net.0.lock().unwrap().posts.remove("b");
     let (told, mut waits) = mpsc::channel(16);
-    let opening = open(&net, &stranger, As { number: 9, seeds: &[], waits: true }, Some(told));
+    let opening = open(
+        &net,
+        &stranger,
+        As { number: 9, seeds: &[], waits: true, ..As::default() },
+        Some(told),
+    );
     let looking = async {
         assert_eq!(waits.recv().await.map(|told| told.node), Some(NodeId(9)));
         let is_there = |known: &crate::Member| known.node.0 == 7 && known.is_alive();
@@ -250,4 +260,41 @@ async fn one_that_was_alone_grows_and_gives_way() {
     assert_eq!(left.iter().map(|member| member.node.0).collect::<Vec<_>>(), [7]);
     joined.close().await;
     meta.close().await;
+}
+
+#[tokio::test]
+async fn those_that_are_left_go_on_with_the_longest_log_and_the_others_have_no_say() {
+    let net = Net::default();
+    let [(a, first), (b, second), (c, third)] = three(&net).await;
+    let (d, joins) = (node("d"), As { number: 40, seeds: &SEEDS, ..As::default() });
+    let learner = open(&net, &d, joins, None).await;
+    close(&net, &d, learner).await;
+    make(&first, "/default/late").await;
+    for (node, meta) in [(&a, first), (&b, second), (&c, third)] {
+        close(&net, node, meta).await;
+    }
+    let left = As { seeds: &["a", "d"], recovers: true, ..As::default() };
+    let (first, learner) = tokio::join!(open(&net, &a, left, None), open(&net, &d, left, None));
+    assert!(learner.view().topic(&topic("/default/late")).is_some());
+    // The two that were taken for gone are a majority of what they know.
+    let before = As { seeds: &SEEDS, ..As::default() };
+    let (second, _third) = tokio::join!(open(&net, &b, before, None), open(&net, &c, before, None));
+    make(&second, "/default/theirs").await;
+    make(&first, "/default/ours").await;
+    assert!(first.view().topic(&topic("/default/theirs")).is_none());
+    // The file may stay, though those two answer now.
+    close(&net, &a, first).await;
+    make(&open(&net, &a, left, None).await, "/default/again").await;
+}
+
+#[tokio::test]
+async fn who_joins_a_broker_that_was_restored_gets_what_it_was_restored_with() {
+    let (net, a, b) = (Net::default(), node("a"), node("b"));
+    let mut catalog = danube_catalog::Catalog::default();
+    let old = danube_catalog::change::Command::new(create("/default/old").into(), WallMs(1));
+    catalog.apply(&old).expect("made");
+    crate::restore(a.dir.path(), &catalog, NodeId::ALONE).expect("written");
+    let _first = open(&net, &a, As::default(), None).await;
+    let second = open(&net, &b, As { number: 7, seeds: &["a"], ..As::default() }, None).await;
+    assert!(second.view().topic(&topic("/default/old")).is_some());
 }

@@ -39,6 +39,7 @@ pub enum RebuildError {
 
 /// A directory that is being written.
 pub struct Rebuild {
+    disk: &'static dyn Disk,
     dir: PathBuf,
     checkpoint: Checkpoint,
     tip: Tip,
@@ -59,6 +60,7 @@ impl Rebuild {
         let checkpoint = checkpoint.ok_or(RebuildError::Checkpoint)?;
         OsDisk.make_dir(dir).map_err(|error| OpenError::io("make", dir, &error))?;
         Ok(Rebuild {
+            disk: &OsDisk,
             dir: dir.to_path_buf(),
             tip: Tip { lsn: checkpoint.journal_lsn, ..Tip::default() },
             incarnation: checkpoint.incarnation,
@@ -66,6 +68,12 @@ impl Rebuild {
             file: None,
             checkpoint,
         })
+    }
+
+    /// Has it written to another disk than the machine's own.
+    #[must_use]
+    pub fn on(self, disk: &'static dyn Disk) -> Rebuild {
+        Rebuild { disk, ..self }
     }
 
     /// Log sequence number of the frame that comes next.
@@ -122,7 +130,7 @@ impl Rebuild {
         self.close()?;
         let failed =
             |error: io::Error| OpenError::io("write the checkpoint into", &self.dir, &error);
-        checkpoint::store(&OsDisk, &self.dir, &self.checkpoint).map_err(failed)?;
+        checkpoint::store(self.disk, &self.dir, &self.checkpoint).map_err(failed)?;
         Ok(Incarnation(self.incarnation))
     }
 
@@ -133,7 +141,7 @@ impl Rebuild {
         }
         if self.file.is_none() {
             let path = file_path(&self.dir, self.next);
-            let file = OsDisk.create(&path);
+            let file = self.disk.create(&path);
             let file = file.map_err(|error| OpenError::io("make", &path, &error))?;
             self.file = Some((path, file, 0));
             self.next += 1;

@@ -7,7 +7,11 @@ use danube_core::WallMs;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// How long files stay away that a new state names. It may be that of a failover, which needs disk and store for itself.
+const RETURN_PAUSE: Duration = Duration::from_secs(5);
 
 /// What stays. Without any limit all does, and files that have left come back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -56,10 +60,15 @@ impl AwayDisk {
         mut files: watch::Receiver<Vec<StoredFile>>,
         mut retention: watch::Receiver<LocalRetention>,
     ) {
-        while tokio::select! {
-            said = files.changed() => said.is_ok(),
-            said = retention.changed() => said.is_ok(),
-        } {
+        loop {
+            let said = tokio::select! {
+                said = files.changed() => said.map(|()| !retention.borrow().is_limited()),
+                said = retention.changed() => said.map(|()| false),
+            };
+            let Ok(pauses) = said else { return };
+            if pauses {
+                let _ = tokio::time::timeout(RETURN_PAUSE, retention.changed()).await;
+            }
             let (disk, files, retention) = (
                 Arc::clone(&self),
                 files.borrow_and_update().clone(),

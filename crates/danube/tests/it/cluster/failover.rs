@@ -213,3 +213,74 @@ async fn a_long_history_is_inherited_and_outlives_its_first_broker_and_its_first
         drop(consumer.ack(&message));
     }
 }
+
+#[test]
+fn the_last_broker_goes_on_with_a_recovery_file_and_the_topics_of_the_others() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    let topics = ["/default/a", "/default/b", "/default/c"];
+    for topic in topics {
+        cluster.ok(&format!("topics create {topic} --intent audit_log --persistence tier"));
+        cluster.ok(&format!("topics publish {topic} -m kept"));
+    }
+    cluster.asked = 0;
+    assert_ne!(cluster.owner(topics[1]), cluster.owner(topics[2]));
+    let file = cluster.home.path().join("recovery.yml");
+    std::fs::write(&file, format!("seed_nodes: ['{}']", cluster.raft[0])).expect("written");
+    let recovers = ["--recovery-config", file.to_str().expect("text")];
+    cluster.nodes[0].kill();
+    cluster.nodes[1].kill();
+    let data = cluster.nodes[0].data_dir().to_str().expect("text");
+    let anywhere = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
+    let own = ["--data-dir", data, "--raft-addr", &cluster.raft[0]];
+    let early = crate::harness::danube(&[&anywhere[..], &own, &recovers].concat());
+    assert!(early.stderr.contains(&format!("it answers at {}", cluster.raft[2])), "{early:?}");
+    cluster.nodes[2].kill();
+    cluster.nodes[0].add_flags(&recovers);
+    cluster.nodes[0].restart();
+    for topic in topics {
+        assert_eq!(cluster.payloads(topic), ["kept"]);
+    }
+    for gone in [1, 2] {
+        cluster.ok(&format!("cluster remove-node --node-id {} --yes", cluster.ids[gone]));
+    }
+    cluster.ok("topics create /default/new --intent task_queue");
+}
+
+#[test]
+fn all_machines_are_lost_and_one_goes_on_with_the_store() {
+    let mut cluster = Cluster::start();
+    let topics = ["/default/a", "/default/b", "/default/c"];
+    cluster.share_storage();
+    for topic in topics {
+        cluster.ok(&format!("topics create {topic} --intent audit_log --persistence tier"));
+    }
+    // Each start stores the catalog, which else may take ten seconds.
+    cluster.nodes[2].kill();
+    cluster.nodes[2].restart();
+    cluster.until_healthy();
+    cluster.until_shipped(2);
+    for topic in topics {
+        cluster.ok(&format!("topics publish {topic} -m kept"));
+    }
+    cluster.nodes.iter_mut().for_each(|node| _ = node.kill());
+    let url = format!("file://{}/shared", cluster.home.path().display());
+    let restores = ["--restore-from", &url, "--restore-owner", "ended"];
+    let lost = cluster.home.path().join("lost");
+    cluster.nodes[0]
+        .lose_machine(&lost, &[&restores[..], &["--raft-addr", &cluster.raft[0]]].concat());
+    cluster.nodes[0].restart();
+    cluster.asked = 0;
+    for topic in topics {
+        assert_eq!(cluster.payloads(topic), ["kept"]);
+    }
+    for gone in &cluster.ids {
+        cluster.ok(&format!("cluster remove-node --node-id {gone} --yes"));
+    }
+    // A new one comes, and has it all.
+    let joins = ["--raft-addr", &cluster.raft[1], "--seed-nodes", &cluster.raft[0]];
+    cluster.nodes[1].lose_machine(&lost.with_extension("too"), &joins);
+    cluster.nodes[1].restart();
+    cluster.asked = 1;
+    assert_eq!(cluster.payloads(topics[0]), ["kept"]);
+}

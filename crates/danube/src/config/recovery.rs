@@ -1,0 +1,67 @@
+//! The recovery file: a configuration file that wins over flags, and two keys that only it has.
+//!
+//! What this leaves to others: what its seed nodes mean for a cluster that has lost its majority (`danube-meta`).
+
+use super::layer::{Layer, Source};
+use crate::failure::Failure;
+use crate::yaml;
+use danube_broker::Recovery;
+use danube_catalog::LoadManager;
+use danube_catalog::manifest::{self, Manifest};
+use serde_json::{Map, Value, json};
+use std::path::Path;
+
+/// Reads the file: its keys of the configuration, and what it says beside them.
+///
+/// # Errors
+/// [`Exit::Usage`](crate::failure::Exit::Usage), naming the file and the key.
+pub fn read(path: &Path) -> Result<(Source, Recovery), Failure> {
+    let name = format!("recovery file `{}`", path.display());
+    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let (layer, recovery) = text.and_then(|text| parse(&text)).map_err(|why| {
+        Failure::usage(format!("{name}: {why}"))
+            .help("it takes the keys of --config-file, super_admins, and load_manager as a manifest has it")
+    })?;
+    Ok((Source::new(name, layer), recovery))
+}
+
+fn parse(text: &str) -> Result<(Layer, Recovery), String> {
+    let mut keys: Map<String, Value> = yaml::read(text)?.unwrap_or_default();
+    let admins = keys.remove("super_admins").map(serde_json::from_value).transpose();
+    let admins = admins.map_err(|error| format!("super_admins: {error}"))?;
+    let load_manager = keys.remove("load_manager").map(load_manager).transpose()?.flatten();
+    let mut layer: Layer =
+        serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
+    layer.auth.super_admins = admins.or(layer.auth.super_admins);
+    let of_seeds = layer.seed_nodes.is_some();
+    Ok((layer, Recovery { of_seeds, load_manager }))
+}
+
+fn load_manager(section: Value) -> Result<Option<LoadManager>, String> {
+    let text = json!({ "load_manager": section }).to_string();
+    let read = manifest::read("", &text).map_err(|problem| vec![problem]);
+    let parsed = read.and_then(|documents| Manifest::parse(&documents, None, &Default::default()));
+    let manifest = parsed.map_err(|problems| {
+        problems.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join("; ")
+    })?;
+    Ok(manifest.objects.into_iter().find_map(|it| it.load_manager).map(|set| *set))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_takes_the_official_keys_and_refuses_what_it_does_not_know() {
+        let text = "super_admins: [ada]\nload_manager: {rebalancing: {enabled: false}}\nauto_create_topics: false";
+        let (layer, recovery) = parse(text).expect("well formed");
+        assert_eq!(layer.auth.super_admins, Some(vec!["ada".to_owned()]));
+        assert_eq!(recovery.load_manager.and_then(|it| it.rebalance), Some(false));
+        assert!(!recovery.of_seeds, "a flag alone takes nobody's vote");
+        assert!(parse("seed_nodes: ['a:1']").expect("well formed").1.of_seeds);
+        assert!(parse("seed_node: []").expect_err("misspelt").contains("seed_node"));
+        assert!(
+            parse("load_manager: {assignment_strategy: x}").expect_err("none").contains("fair")
+        );
+    }
+}
