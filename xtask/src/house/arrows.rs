@@ -25,7 +25,9 @@ const TABLE: &[Row] = &[
         name: "danube-catalog",
         ours: &["danube-core"],
         others: Some(&[
+            "base64",
             "croner",
+            "lz4_flex",
             "jiff",
             "rpds",
             "saphyr-parser",
