@@ -135,6 +135,12 @@ pub(crate) async fn tidy(store: &Store) {
     }
 }
 
+/// Whether an object of a log is a fence, which has nothing but its head, or a claim: they keep former owners out.
+pub(crate) fn is_kept_for_ever(object: &ObjectMeta) -> bool {
+    object.size <= crate::objects::HEAD as u64
+        || object.location.filename() == entry(1, 0).filename()
+}
+
 /// Deletes what no log needs any more, and nobody has needed for `grace` by the store's own clock; how many objects.
 pub(crate) async fn clean(store: &Store, grace: Duration) -> Result<usize, Error> {
     let list =
@@ -164,10 +170,7 @@ pub(crate) async fn clean(store: &Store, grace: Duration) -> Result<usize, Error
     let files =
         list(DATA).await?.into_iter().filter(|it| is_old(it) && !named.contains(&it.location));
     let needless = |object: &ObjectMeta| {
-        // Fences have nothing but their head, and stay: they keep former owners out for ever. So do claims.
-        let is_fence = object.size <= crate::objects::HEAD as u64;
-        let is_claim = object.location.filename() == entry(run, 0).filename();
-        is_old(object) && !is_fence && !is_claim && object.location < entry(run, from)
+        is_old(object) && !is_kept_for_ever(object) && object.location < entry(run, from)
     };
     let entries = list(LOGS).await?.into_iter().filter(needless);
     let others = files.chain(entries).map(|object| object.location);

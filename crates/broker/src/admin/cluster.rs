@@ -140,13 +140,15 @@ pub(super) async fn remove(
         Catalog::clone(&view).apply(&change)?;
     }
     context.meta.enrol(Enrol::Remove { node: broker.0 }).await?;
-    if view.broker(broker).is_some() {
-        context.change(RemoveBroker { broker }).await?;
-    }
-    let message = format!(
+    let mut message = format!(
         "broker {broker} does not belong to the cluster any more; stop it, and remove its data directory before it may \
          come back"
     );
+    if view.broker(broker).is_some() {
+        context.change(RemoveBroker { broker }).await?;
+        let stays = crate::cluster::retired::mark(context, broker).await;
+        message.extend(stays.map(|stays| format!("; {stays}")));
+    }
     Ok(proto::RemoveNodeResponse { success: true, message })
 }
 

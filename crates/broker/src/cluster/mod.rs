@@ -22,6 +22,7 @@ mod lobby;
 pub(crate) mod peers;
 mod recover;
 pub(crate) mod relay;
+pub(crate) mod retired;
 pub(crate) mod transfer;
 pub(crate) mod tunnel;
 mod watch;
@@ -63,6 +64,7 @@ pub(crate) fn start(topics: &Arc<Topics>) {
         failover::run(of()).boxed(),
         recover::run(of()).boxed(),
         load::run(of()).boxed(),
+        retired::run(of()).boxed(),
         drain::when_failing(of()).boxed(),
         drain::when_stalled(of()).boxed(),
     ] {

@@ -276,6 +276,7 @@ fn all_machines_are_lost_and_one_goes_on_with_the_store() {
     }
     for gone in &cluster.ids {
         cluster.ok(&format!("cluster remove-node --node-id {gone} --yes"));
+        assert!(cluster.home.path().join(format!("shared/broker-{gone}/retired")).exists());
     }
     // A new one comes, and has it all.
     let joins = ["--raft-addr", &cluster.raft[1], "--seed-nodes", &cluster.raft[0]];
