@@ -8,6 +8,7 @@ all which it had answered more than the bound before is safe.
 
 import collections
 import dataclasses
+import functools
 
 
 @dataclasses.dataclass(frozen=True)
@@ -68,5 +69,9 @@ class History:
         # A broker that starts again with its disk may be lost before it has shipped what the one before it took.
         if self.may_lose is None or not any(wiped[call.round:call.round + 2]):
             return False
-        later = (other.asked for other in self.published.values() if other.round == call.round)
-        return max(later, default=call.answered) - call.answered <= self.may_lose
+        return self.last_taken.get(call.round, call.answered) - call.answered <= self.may_lose
+
+    @functools.cached_property
+    def last_taken(self):
+        """By round, when the last message was sent that its broker took."""
+        return {call.round: call.asked for call in sorted(self.published.values(), key=lambda call: call.asked)}

@@ -84,6 +84,8 @@ fn help_of_start() {
                   --console <HOW>                What the console may do: on, read-only, off, or auto: on where
                                                  only this machine reaches it, else read-only [default: auto]
                   --config-file <FILE>           A YAML file with any of these and more keys
+                  --recovery-config <FILE>       The same, which wins over flags, for a bad day: its seed_nodes
+                                                 are all that is left of the cluster
                   --log-format <FORMAT>          How log lines on stderr look: text or json [default: text]
                   --log-level <LEVEL>            What is logged: a level, or directives such as
                                                  info,danube_broker=debug [default: info]
