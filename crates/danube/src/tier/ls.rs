@@ -23,7 +23,17 @@ impl Ls {
         let found = survey(&store).await.map_err(|error| {
             Failure::refused(format!("{place} does not say what it has: {error}"))
         })?;
-        output::print(self.output, &document(&found), &text(&found))
+        // A cluster has none at its root, and who looks for it after a loss is not to think that all is gone.
+        let below = danube_tier::prefixes(&store).await.unwrap_or_default();
+        let brokers = below.iter().filter(|name| name.starts_with("broker-"));
+        let brokers: Vec<String> = brokers.map(|name| format!("{place}/{name}")).collect();
+        let (mut document, mut text) = (document(&found), text(&found));
+        if !brokers.is_empty() {
+            text +=
+                &format!("\nbelow it, each broker of a cluster has one:\n{}", brokers.join("\n"));
+            document["brokers"] = json!(brokers);
+        }
+        output::print(self.output, &document, &text)
     }
 }
 

@@ -265,6 +265,8 @@ fn all_machines_are_lost_and_one_goes_on_with_the_store() {
     }
     cluster.nodes.iter_mut().for_each(|node| _ = node.kill());
     let url = format!("file://{}/shared", cluster.home.path().display());
+    let listed = crate::harness::danube_ok(&["tier", "ls", &url]);
+    assert!(listed.contains(&format!("{url}/broker-{}", cluster.ids[0])), "{listed}");
     let restores = ["--restore-from", &url, "--restore-owner", "ended"];
     let lost = cluster.home.path().join("lost");
     cluster.nodes[0]
