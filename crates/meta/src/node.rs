@@ -36,9 +36,9 @@ const LEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader says so each 250 ms. The engine grants it the longest election timeout as a lease, and waits for another timeout
-/// after that: so one that was not heard of for 1.5 to 2 s is none any more.
+/// after that: so one that was not heard of for 1.2 to 1.8 s is none any more.
 const HEARTBEAT_MS: u64 = 250;
-const ELECTION_MS: (u64, u64) = (500, 1_000);
+const ELECTION_MS: (u64, u64) = (500, 700);
 /// Bytes of a snapshot that travel at a time.
 const SNAPSHOT_PART: u64 = 1 << 20;
 /// How long a part may take: with the last one the whole catalog is read and synced.
