@@ -69,7 +69,8 @@ class History:
         # A broker that starts again with its disk may be lost before it has shipped what the one before it took.
         if self.may_lose is None or not any(wiped[call.round:call.round + 2]):
             return False
-        return self.last_taken.get(call.round, call.answered) - call.answered <= self.may_lose
+        rounds = [call.round] if wiped[call.round] else [call.round, call.round + 1]
+        return all(self.last_taken.get(round, call.answered) - call.answered <= self.may_lose for round in rounds)
 
     @functools.cached_property
     def last_taken(self):

@@ -150,7 +150,6 @@ impl Shared {
                     |(_, why)| why,
                 ),
             },
-            // The start before this one may have left as much unshipped as is allowed.
             State::Beginning(pulse) => match pulse.failing() {
                 None if exposed() <= most => return Ok(()),
                 failing => failing.map_or_else(|| "it does not answer".to_owned(), |(_, why)| why),
@@ -171,6 +170,13 @@ impl Shared {
              publish again in a moment, or see danube ctl cluster storage status",
             most.as_secs()
         )))
+    }
+
+    /// Whether a publish of `level` is to wait for the store, though that level does not: until the log is filled, an earlier
+    /// start may have left as much unshipped as is allowed.
+    pub(crate) fn holds(&self, level: Persistence) -> bool {
+        level == Persistence::WalShipped
+            && !matches!(&*self.state.borrow(), State::Shipping(live) if live.told.borrow().safe_at.is_some())
     }
 
     /// Whether its topics in shared storage may be served elsewhere, whatever its own catalog says.

@@ -41,9 +41,11 @@ pub(crate) struct PublishBatch {
     pub(crate) arrived: Duration,
     /// The memory it holds until it is answered.
     pub(crate) permit: OwnedSemaphorePermit,
-    /// Called once with what became of it, from whatever thread knows.
-    pub(crate) done: Box<dyn FnOnce(Result<Appended, BatchFault>) + Send>,
+    pub(crate) done: Published,
 }
+
+/// Called once with what became of a batch, from whatever thread knows.
+pub(crate) type Published = Box<dyn FnOnce(Result<Appended, BatchFault>) + Send>;
 
 /// Why a batch was not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 //! Law: an answer is never given before the log's.
 
 use super::entrance::Turned;
-use super::message::{BatchFault, Message, PublishBatch};
+use super::message::{BatchFault, Message, PublishBatch, Published};
 use super::{TopicHandle, TopicIdentity};
 use crate::clock::Clock;
 use crate::node::Node;
@@ -158,6 +158,19 @@ impl TopicHandle {
         Ok(held)
     }
 
+    /// Has an answer wait until the shared store has what it is about.
+    fn once_shipped(&self, done: Published) -> Published {
+        let shared = Arc::clone(&self.0);
+        Box::new(move |result| {
+            let Ok(appended) = result else { return done(result) };
+            let topic = Arc::clone(&shared.topic);
+            shared.home.store.when_shipped(move |outcome| {
+                let fault = |error| BatchFault::Fault(append_fault(&topic, &error));
+                done(outcome.map(|()| appended).map_err(fault));
+            });
+        })
+    }
+
     /// Sends a batch to the log, if the topic's entrance lets it pass.
     fn append(
         &self,
@@ -190,6 +203,7 @@ impl TopicHandle {
         }
         let PublishBatch { batch, arrived, permit, done, .. } = batch;
         let (count, bytes) = (batch.len(), batch.byte_len());
+        let done = if shared.home.storage.holds(level) { self.once_shipped(done) } else { done };
         log.append_batch(batch, shared.topic.wal_sync_mode(), appends, move |result| {
             if result.is_ok() {
                 let latency = shared.home.clock.elapsed().saturating_sub(arrived);
