@@ -167,6 +167,11 @@ impl Compactor {
         is_quiet
     }
 
+    /// Seals all full journal files, and does nothing else.
+    pub(crate) fn seal_all(&mut self) -> Result<(), TendError> {
+        self.seal(usize::MAX, self.shared.options.clock.wall())
+    }
+
     /// Does all that is due.
     pub(crate) fn pass(&mut self) -> Result<(), TendError> {
         self.pass_over(usize::MAX)

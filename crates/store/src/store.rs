@@ -108,6 +108,14 @@ impl Store {
         self.compactor.lock().pass()
     }
 
+    /// Seals the journal files that are full, as all are right after opening, so that another log can [inherit](Self::inherit) them.
+    ///
+    /// # Errors
+    /// [`TendError`]: the disk refused.
+    pub fn seal(&self) -> Result<(), TendError> {
+        self.compactor.lock().seal_all()
+    }
+
     /// Waits until the writer has nothing to do: everything sent before is written and answered,
     /// and what follows from that is done too. For tests that want a fixed order of events.
     pub fn settle(&self) {

@@ -5,9 +5,10 @@
 
 use crate::away::room::StoredFile;
 use crate::objects::{
-    DATA, Kind, LOGS, PAUSE, STATES, State, data, entry, open, put, random, seal_up, state,
+    DATA, Kind, LOGS, PACKS, PAUSE, STATES, State, data, entry, open, put, random, seal_up, state,
     state_of,
 };
+use crate::pack;
 use crate::place::Store;
 use danube_core::WallMs;
 use danube_store::{Base, BaseFile};
@@ -105,7 +106,7 @@ async fn whole(store: &Store, files: &[BaseFile]) -> BTreeSet<Path> {
 }
 
 /// Its name says what it has, so that whoever writes it once more writes the same.
-async fn upload(store: &Store, file: &BaseFile) -> Result<(), Error> {
+pub(crate) async fn upload(store: &Store, file: &BaseFile) -> Result<(), Error> {
     let at = data(file);
     let mut parts = store.put_multipart(&at).await?;
     let uploaded = async {
@@ -173,7 +174,11 @@ pub(crate) async fn clean(store: &Store, grace: Duration) -> Result<usize, Error
         is_old(object) && !is_kept_for_ever(object) && object.location < entry(run, from)
     };
     let entries = list(LOGS).await?.into_iter().filter(needless);
-    let others = files.chain(entries).map(|object| object.location);
+    let packs = list(PACKS)
+        .await?
+        .into_iter()
+        .filter(|it| is_old(it) && it.location < pack::reaching(run, from));
+    let others = files.chain(entries).chain(packs).map(|object| object.location);
     let all: Vec<Path> = gone.into_iter().chain(others).collect();
     for path in &all {
         match store.delete(path).await {
@@ -230,6 +235,10 @@ mod tests {
         ] {
             write(&store, &entry(run, number), len).await;
         }
+        let packs = [pack::reaching(2, 1), pack::reaching(2, 2)];
+        for at in &packs {
+            write(&store, at, 100).await;
+        }
         write_state(&store, (1, 1), 1, [1, 2]).await;
         write_state(&store, (2, 1), 1, [2, 3]).await;
         write_state(&store, (2, 3), 2, [3, 4]).await;
@@ -242,7 +251,8 @@ mod tests {
         let at = |run, number| entry(run, number).to_string();
         let expected =
             [format!("{DATA}/1"), format!("{DATA}/2"), at(1, 1), at(1, 2), at(2, 1)].into_iter();
-        let expected = expected.chain([state_name(1, 1).into(), state_name(2, 1).into()]);
+        let expected = expected
+            .chain([packs[0].clone(), state_name(1, 1), state_name(2, 1)].map(String::from));
         assert_eq!(missing, expected.collect::<Vec<String>>().iter().collect::<Vec<_>>());
         assert_eq!(gone, missing.len());
         assert!(after.iter().any(|name| name.starts_with(log(1).as_ref())), "its end stays");

@@ -1,10 +1,12 @@
 //! Sealed files of one broker become another's within the store: by a link in a directory, by the server's own copy in a bucket.
+//! Those that the heir has made of the end of that broker's journal are uploaded.
 //!
 //! So no log names an object of another broker, and each goes on deleting by its own states alone.
 //!
 //! Law: between the copy of a file and a state that names it, its heir deletes nothing. A link is as old as its source, so the
 //! grace would not protect it.
 
+use crate::base::upload;
 use crate::objects::data;
 use crate::place::Store;
 use crate::restore::{NOTES, RestoreError, leave};
@@ -14,7 +16,10 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use std::sync::Arc;
-use tokio::sync::{OwnedRwLockReadGuard, RwLock, mpsc, oneshot};
+use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore, mpsc, oneshot};
+
+/// Files that are uploaded at a time.
+const UPLOADS: usize = 8;
 
 /// The states of a log that is shipped.
 #[derive(Clone)]
@@ -58,8 +63,14 @@ impl Inheritance {
         files: &[(BaseFile, BaseFile)],
     ) -> Result<(), RestoreError> {
         let below = |prefix: &str, file| Path::from(format!("{prefix}/{}", data(file)));
+        let uploads = &Semaphore::new(UPLOADS);
         let copies = futures::stream::iter(files).map(|(there, here)| async move {
-            root.copy(&below(former, there), &below(own, here)).await?;
+            if there.path.exists() {
+                let _turn = uploads.acquire().await;
+                upload(&self.states.store, here).await?;
+            } else {
+                root.copy(&below(former, there), &below(own, here)).await?;
+            }
             leave(&self.states.store, data(here), here.path.clone(), &OsDisk).await
         });
         copies.buffer_unordered(NOTES).try_collect().await

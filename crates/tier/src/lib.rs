@@ -14,6 +14,7 @@ mod cost;
 mod inherit;
 mod objects;
 mod owner;
+mod pack;
 mod place;
 mod probe;
 mod restore;

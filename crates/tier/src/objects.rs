@@ -37,6 +37,8 @@ pub(crate) enum Kind {
     Beside = 3,
     /// Where a restore begins.
     State = 4,
+    /// Small objects of a log once more, together.
+    Pack = 5,
 }
 
 /// An object of a log.
@@ -54,6 +56,7 @@ pub(crate) fn log(run: u64) -> Path {
 pub(crate) const LOGS: &str = "log";
 pub(crate) const STATES: &str = "state";
 pub(crate) const DATA: &str = "data";
+pub(crate) const PACKS: &str = "pack";
 
 /// The name of object `number` of a log. 0 is its claim.
 pub(crate) fn entry(run: u64, number: u64) -> Path {
@@ -97,7 +100,7 @@ fn known(head: &[u8]) -> Option<(Kind, WriteId)> {
     let field =
         |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     let holds = head.starts_with(MAGIC) && field(8) == crc32c::crc32c(&head[12..]);
-    let kinds = [Kind::Fence, Kind::Claim, Kind::Beside, Kind::State];
+    let kinds = [Kind::Fence, Kind::Claim, Kind::Beside, Kind::State, Kind::Pack];
     let kind = kinds.into_iter().find(|kind| *kind as u8 == head[14]).filter(|_| holds)?;
     Some((kind, WriteId(u128::from_le_bytes(*head[16..].first_chunk()?))))
 }
@@ -227,7 +230,7 @@ mod tests {
     #[test]
     fn an_object_says_what_it_is_and_no_flipped_bit_goes_unnoticed() {
         let (id, body) = (WriteId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10), b"what it has");
-        for kind in [Kind::Fence, Kind::Claim, Kind::Beside, Kind::State] {
+        for kind in [Kind::Fence, Kind::Claim, Kind::Beside, Kind::State, Kind::Pack] {
             let bytes = seal_up(kind, id, body);
             assert_eq!(known(&bytes), Some((kind, id)));
             assert_eq!(open(&bytes.clone().into()), Some((kind, Bytes::from_static(body))));
@@ -248,11 +251,12 @@ mod tests {
             checkpoint: Bytes::from_static(b"(checkpoint)"),
             beside: Bytes::from_static(b"(catalog)"),
         };
-        let bodies: [(Kind, Vec<u8>); 4] = [
+        let bodies: [(Kind, Vec<u8>); 5] = [
             (Kind::Fence, vec![]),
             (Kind::Claim, br#"{"host":"a","at":1}"#.to_vec()),
             (Kind::Beside, b"(catalog)".to_vec()),
             (Kind::State, state.encode()),
+            (Kind::Pack, b"\x03\0\0\0one\x03\0\0\0two".to_vec()),
         ];
         let lines = bodies.map(|(kind, body)| {
             let bytes = seal_up(kind, WriteId(1), &body);

@@ -9,6 +9,7 @@
 use crate::objects::{
     self, Kind, LOGS, PAUSE, STATES, State, create, entry, look, open, put, random, seal_up,
 };
+use crate::pack;
 use crate::place::Store;
 use danube_core::shipping::{Ask, Heir, Object, WriteId};
 use futures::TryStreamExt;
@@ -150,11 +151,8 @@ pub(crate) async fn newest_state(store: &Store) -> Result<Option<(u64, SystemTim
 pub(crate) async fn seal(store: &Store, run: u64) -> Result<(), Error> {
     let begun = newest_state(store).await?.filter(|(of, ..)| *of == run);
     let from = begun.map_or(1, |(.., state)| state.from);
-    let listed =
-        store.list_with_offset(Some(&objects::log(run)), &entry(run, from.saturating_sub(1)));
-    let listed = listed.map_ok(|object| object.location).try_collect::<BTreeSet<_>>().await?;
     // What was deleted is below where a restore begins.
-    let known = (from..).find(|number| !listed.contains(&entry(run, *number))).unwrap_or(from) - 1;
+    let known = pack::first_missing(store, run, from).await?.saturating_sub(1);
     let fence = seal_up(Kind::Fence, WriteId(0), &[]);
     let (mut heir, mut ask) = Heir::after(known);
     loop {

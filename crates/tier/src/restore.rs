@@ -10,6 +10,7 @@ use crate::away;
 use crate::buffer::{Buffer, BufferError};
 use crate::objects::{Entry, LOGS, entry, read_entry};
 use crate::owner::{self, OwnerError, newest, newest_state};
+use crate::pack;
 use crate::place::Store;
 use bytes::Bytes;
 use danube_core::Incarnation;
@@ -23,9 +24,8 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use tokio::io::AsyncWriteExt;
 
-/// Files, and objects of a log, that are under way at a time.
+/// Files that are under way at a time.
 const FILES: usize = 4;
-const OBJECTS: usize = 8;
 /// Files at a time of which nothing is read but their ends.
 pub(crate) const NOTES: usize = 64;
 /// An owner that has written so lately may be alive.
@@ -128,7 +128,8 @@ pub async fn restore(
     let taken = |at: Path| move |error| RestoreError::Object { at, error };
     let disk: &dyn Disk = if owner == Owner::Away { &ScratchDisk } else { &OsDisk };
     let new = Rebuild::begin(dir, &state.checkpoint);
-    let mut new = new.map_err(taken(crate::objects::state(begun, 0)))?.on(disk);
+    let new = new.map_err(taken(crate::objects::state(begun, 0)))?;
+    let mut new = if owner == Owner::Away { new.as_scratch() } else { new };
     let mut bytes = state.checkpoint.len() as u64;
     let files = state.files.iter().map(|(number, at)| (new.path(*number), Path::from(&**at)));
     let files = futures::stream::iter(files.collect::<Vec<_>>());
@@ -148,22 +149,20 @@ pub async fn restore(
         }
     }
     let mut beside = state.beside;
-    let entries = futures::stream::iter(state.from..).map(|number| {
-        let at = entry(begun, number);
-        async move { (store.get(&at).await, at) }
-    });
-    let mut entries = entries.buffered(OBJECTS);
-    while let Some((found, at)) = entries.next().await {
-        let found = match found {
+    let mut entries = pack::objects(store, begun, state.from).await?;
+    while let Some(found) = entries.next().await {
+        let (number, found) = match found {
             // A copy ends where its owner was just now.
             Err(Error::NotFound { .. }) if owner == Owner::Stays => break,
-            found => found?.bytes().await?,
+            found => found?,
         };
         bytes += found.len() as u64;
         match read_entry(found) {
             Entry::Fence => break,
             Entry::Beside(newer) => beside = newer,
-            Entry::Cut(cut) => new.take(&cut).map_err(taken(at))?,
+            Entry::Cut(cut) => {
+                new.take(&cut).map_err(|error| taken(entry(begun, number))(error))?
+            }
         }
         progress(bytes);
     }
@@ -193,18 +192,20 @@ pub async fn newest_beside(
         check_gone(store, place, owner).await?;
         let Some((run, stored, state)) = newest_state(store).await? else { continue };
         found.push((stored, state.beside));
-        for at in (state.from..).map(|number| entry(run, number)) {
-            let object = match store.get(&at).await {
+        let (mut entries, mut last) = (pack::objects(store, run, state.from).await?, None);
+        while let Some(object) = entries.next().await {
+            let (number, object) = match object {
                 Err(Error::NotFound { .. }) => break,
                 object => object?,
             };
-            let stored = object.meta.last_modified.into();
-            match read_entry(object.bytes().await?) {
+            match read_entry(object) {
                 Entry::Fence => break,
-                Entry::Beside(beside) => found.push((stored, beside)),
+                Entry::Beside(beside) => last = Some((number, beside)),
                 Entry::Cut(_) => {}
             }
-            found = found.into_iter().max_by_key(|(stored, _)| *stored).into_iter().collect();
+        }
+        if let Some((number, beside)) = last {
+            found.push((store.head(&entry(run, number)).await?.last_modified.into(), beside));
         }
     }
     Ok(found.into_iter().max_by_key(|(stored, _)| *stored).map(|(_, beside)| beside))

@@ -4,7 +4,7 @@
 //! cluster's.
 
 use crate::base::{GRACE, is_kept_for_ever};
-use crate::objects::{DATA, LOGS, STATES};
+use crate::objects::{DATA, LOGS, PACKS, STATES};
 use crate::place::Store;
 use futures::TryStreamExt;
 use object_store::path::Path;
@@ -34,7 +34,7 @@ pub async fn delete_retired(store: &Store, now: SystemTime) -> Result<usize, Err
     }
     let mut gone = 0;
     // States first: none may name what is not there.
-    for prefix in [STATES, DATA, LOGS] {
+    for prefix in [STATES, DATA, PACKS, LOGS] {
         let listed: Vec<ObjectMeta> = store.list(Some(&Path::from(prefix))).try_collect().await?;
         for object in listed.iter().filter(|it| prefix != LOGS || !is_kept_for_ever(it)) {
             store.delete(&object.location).await?;
@@ -55,7 +55,8 @@ mod tests {
     async fn a_log_goes_once_it_was_marked_for_the_grace_but_for_claims_and_fences() {
         let store: Store = Arc::new(InMemory::new());
         let kept = [(entry(1, 0), 90), (entry(1, 2), HEAD), (Path::from("broker-7/data/1"), 90)];
-        let others = [(entry(1, 1), 200), (state(1, 1), 200), (Path::from("data/1"), 200)];
+        let others =
+            [entry(1, 1), state(1, 1), "data/1".into(), "pack/1".into()].map(|at| (at, 200));
         for (at, len) in kept.iter().chain(&others) {
             store.put(at, vec![0; *len].into()).await.expect("writes");
         }

@@ -13,6 +13,7 @@ use crate::base::{self, Stored};
 use crate::cost::Costs;
 use crate::inherit::States;
 use crate::objects::{Kind, PAUSE, create, entry, log, look, random, seal_up};
+use crate::pack::Packer;
 use crate::place::Store;
 use danube_core::shipping::{Ask, Created, End, Object, Shipper, WriteId};
 use danube_store::{Base, Bases, Cut, Cutter, TendError};
@@ -112,6 +113,7 @@ pub struct Shipping {
     run: u64,
     beside: Beside,
     shipper: Shipper,
+    packer: Packer,
     next: VecDeque<Next>,
     under_way: BTreeMap<u64, UnderWay>,
     /// Tasks, so that they go on while the next object is cut.
@@ -161,6 +163,7 @@ impl Shipping {
         let (wanted, state_wanted) = mpsc::channel(1);
         Shipping {
             states: States { store: store.clone(), wanted, deleting: Arc::default() },
+            packer: Packer::new(store.clone(), run),
             state_wanted,
             state_awaited: None,
             last_state: 0,
@@ -409,10 +412,11 @@ impl Shipping {
         }
         let stored = self.shipper.stored();
         let left = self.under_way.split_off(&(stored + 1));
-        for object in std::mem::replace(&mut self.under_way, left).into_values() {
+        for (number, object) in std::mem::replace(&mut self.under_way, left) {
             let UnderWay { payload, end, until } = object;
             self.shipped.objects += 1;
-            self.shipped.bytes += payload.content_length() as u64;
+            self.shipped.bytes +=
+                payload.content_length() as u64 + self.packer.add(number, &payload);
             self.shipped.end = end.unwrap_or(self.shipped.end);
             self.shipped.safe_at = until.or(self.shipped.safe_at);
         }

@@ -35,6 +35,8 @@ const COPIED_BYTES_MAX: usize = 64 << 20;
 const PART_BYTES_MAX: usize = 4 << 20;
 /// Sealed files are inherited where they have this part of a journal file for the heir; less is copied sooner.
 const INHERITED_SHARE: u64 = 8;
+/// The end of the journal is sealed for that where the heir needs this part of it: an upload takes a third of the time of a copy.
+const SEALED_SHARE: u64 = 3;
 /// The format level from which on every broker reads inherited files.
 const INHERITED_LEVEL: u32 = 14;
 
@@ -124,6 +126,8 @@ struct Restored {
     was_shipped: bool,
     /// What is copied of a topic at once.
     part_bytes: usize,
+    /// What it has beside its sealed files, of all topics.
+    journal_bytes: u64,
 }
 
 impl Restored {
@@ -146,12 +150,14 @@ impl Restored {
         })?;
         let options =
             StoreOptions { background: false, ..StoreOptions::new(dir, topics.incarnation) };
-        let log = Store::open_on(Arc::new(disk), options, &mut |_| {});
+        let mut journal_bytes = 0;
+        let log = Store::open_on(Arc::new(disk), options, &mut |it| journal_bytes = it.bytes_total);
         let part_bytes = PART_BYTES_MAX.min(COPIED_BYTES_MAX / orphans.len().clamp(1, COPIES_MAX));
         Ok(Restored {
             log: log.map_err(|error| Fault::retry(error.to_string()))?,
             was_shipped,
             part_bytes,
+            journal_bytes,
         })
     }
 
@@ -166,8 +172,14 @@ impl Restored {
             together.iter().map(|it| self.of(it).heritable_bytes()).sum()
         };
         let least = topics.options.storage.journal_file_bytes / INHERITED_SHARE;
-        let inherits = topics.meta.view().level() >= INHERITED_LEVEL
-            && orphans.values().map(heritable).sum::<u64>() >= least;
+        let inherits = topics.meta.view().level() >= INHERITED_LEVEL;
+        let unsealed = |it| self.of(it).unsealed_bytes(first_needed(topics, &self.of(it)));
+        let unsealed: u64 = orphans.values().flatten().map(unsealed).sum();
+        if inherits && unsealed >= least.max(self.journal_bytes / SEALED_SHARE) {
+            let this = Arc::clone(self);
+            blocking(move || this.log.seal()).await?.map_err(|it| Fault::retry(it.to_string()))?;
+        }
+        let inherits = inherits && orphans.values().map(heritable).sum::<u64>() >= least;
         let (long, short): (Vec<_>, Vec<_>) =
             orphans.values().partition(|it| inherits && heritable(it) > 0);
         let (short, long) =

@@ -3,7 +3,7 @@
 //! Law: what is written here was whole when it came, and follows frame by frame on what was there; nothing else is taken.
 
 use crate::compact::checkpoint::{self, Checkpoint};
-use crate::disk::{Disk, DiskFile, OsDisk};
+use crate::disk::{Disk, DiskFile, OsDisk, ScratchDisk};
 use crate::error::OpenError;
 use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, Tip};
 use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, FileHeader, file_path};
@@ -12,8 +12,11 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes at which the next journal file is begun.
+/// Bytes at which the next journal file is begun. Those of a scratch log may go to a shared store, and small ones go side by side.
 const FILE_LEN: u64 = 64 << 20;
+const SCRATCH_FILE_LEN: u64 = 8 << 20;
+/// Bytes that are gathered for one write.
+const WRITE_LEN: usize = 256 << 10;
 
 /// What came that cannot be gone on from.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +43,7 @@ pub enum RebuildError {
 /// A directory that is being written.
 pub struct Rebuild {
     disk: &'static dyn Disk,
+    file_len: u64,
     dir: PathBuf,
     checkpoint: Checkpoint,
     tip: Tip,
@@ -48,6 +52,8 @@ pub struct Rebuild {
     next: u64,
     /// The one that is written, and its bytes.
     file: Option<(PathBuf, Arc<dyn DiskFile>, u64)>,
+    /// What comes behind those.
+    gathered: Vec<u8>,
 }
 
 impl Rebuild {
@@ -61,6 +67,8 @@ impl Rebuild {
         OsDisk.make_dir(dir).map_err(|error| OpenError::io("make", dir, &error))?;
         Ok(Rebuild {
             disk: &OsDisk,
+            file_len: FILE_LEN,
+            gathered: Vec::new(),
             dir: dir.to_path_buf(),
             tip: Tip { lsn: checkpoint.journal_lsn, ..Tip::default() },
             incarnation: checkpoint.incarnation,
@@ -70,10 +78,10 @@ impl Rebuild {
         })
     }
 
-    /// Has it written to another disk than the machine's own.
+    /// For a log that no crash has to leave whole: it is written to the [`ScratchDisk`].
     #[must_use]
-    pub fn on(self, disk: &'static dyn Disk) -> Rebuild {
-        Rebuild { disk, ..self }
+    pub fn as_scratch(self) -> Rebuild {
+        Rebuild { disk: &ScratchDisk, file_len: SCRATCH_FILE_LEN, ..self }
     }
 
     /// Log sequence number of the frame that comes next.
@@ -95,7 +103,7 @@ impl Rebuild {
         let header = header.filter(|header| header.version == FORMAT_VERSION);
         let header = header.ok_or(RebuildError::Damaged(0))?;
         self.incarnation = self.incarnation.max(header.incarnation);
-        let (mut at, mut bytes) = (FILE_HEADER_LEN, Vec::with_capacity(cut.len()));
+        let mut at = FILE_HEADER_LEN;
         let number = self.file(&header)?;
         while at < cut.len() {
             let damaged = RebuildError::Damaged(at);
@@ -112,14 +120,16 @@ impl Rebuild {
                 continue;
             }
             if frame.lsn > self.tip.lsn {
-                self.write(&bytes)?;
                 return Err(RebuildError::Missing { expected: self.tip.lsn, found: frame.lsn });
             }
-            bytes.extend(frame.encode(number));
-            bytes.extend(payload);
+            self.gathered.extend(frame.encode(number));
+            self.gathered.extend(payload);
             self.tip = Tip { lsn: frame.lsn + 1, topic: frame.topic, extras: frame.extras };
+            if self.gathered.len() >= WRITE_LEN {
+                self.write()?;
+            }
         }
-        self.write(&bytes)
+        Ok(())
     }
 
     /// Makes it all durable, the checkpoint last; the latest process start that wrote any of it.
@@ -136,7 +146,7 @@ impl Rebuild {
 
     /// The number of the journal file that takes the next frames.
     fn file(&mut self, cut: &FileHeader) -> Result<u64, RebuildError> {
-        if self.file.as_ref().is_some_and(|(.., len)| *len >= FILE_LEN) {
+        if self.file.as_ref().is_some_and(|(.., len)| *len >= self.file_len) {
             self.close()?;
         }
         if self.file.is_none() {
@@ -153,20 +163,22 @@ impl Rebuild {
                 previous_extras: self.tip.extras,
                 ..*cut
             };
-            self.write(&header.encode())?;
+            self.gathered.extend(header.encode());
         }
         Ok(self.next - 1)
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), RebuildError> {
+    fn write(&mut self) -> Result<(), RebuildError> {
         let Some((path, file, len)) = &mut self.file else { return Ok(()) };
-        let written = file.write_at(*len, &mut [IoSlice::new(bytes)]);
+        let written = file.write_at(*len, &mut [IoSlice::new(&self.gathered)]);
         written.map_err(|error| OpenError::io("write", path, &error))?;
-        *len += bytes.len() as u64;
+        *len += self.gathered.len() as u64;
+        self.gathered.clear();
         Ok(())
     }
 
     fn close(&mut self) -> Result<(), RebuildError> {
+        self.write()?;
         let Some((path, file, _)) = self.file.take() else { return Ok(()) };
         Ok(file.sync_data().map_err(|error| OpenError::io("sync", &path, &error))?)
     }

@@ -214,6 +214,38 @@ async fn a_long_history_is_inherited_and_outlives_its_first_broker_and_its_first
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_end_of_a_journal_becomes_a_file_of_the_heir_and_outlives_that_too() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
+    let client = cluster.client(0);
+    let producer = client.producer(JOBS).open().await.expect("opens");
+    // Half a journal file, in so many objects that they are packed.
+    let payloads: Vec<_> = (0..100).map(|number| format!("{number:05}").repeat(1_000)).collect();
+    for payload in &payloads {
+        producer.send(payload, None).await.expect("published");
+    }
+    let count = |cluster: &Cluster, at: usize, below: &str| {
+        let dir = cluster.home.path().join(format!("shared/broker-{}/{below}", cluster.ids[at]));
+        std::fs::read_dir(dir).into_iter().flatten().count()
+    };
+    let first = cluster.owner(JOBS);
+    assert_eq!((count(&cluster, first, "data"), count(&cluster, first, "pack")), (0, 1));
+    for is_last in [false, true] {
+        let owner = cluster.owner(JOBS);
+        cluster.nodes[owner].kill();
+        cluster.avoid(owner);
+        cluster.until("it has an heir", |it| it.owner(JOBS) != owner);
+        assert_eq!(count(&cluster, cluster.owner(JOBS), "data"), 1);
+        if !is_last {
+            cluster.nodes[owner].restart();
+            cluster.until_healthy();
+        }
+    }
+    assert!(cluster.payloads(JOBS) == payloads);
+}
+
 #[test]
 fn the_last_broker_goes_on_with_a_recovery_file_and_the_topics_of_the_others() {
     let mut cluster = Cluster::start();

@@ -43,6 +43,13 @@ impl TopicLog {
         self.topic.state.lock().heritable_bytes()
     }
 
+    /// Bytes of its messages from `from` on that are in no sealed file.
+    pub fn unsealed_bytes(&self, from: Offset) -> u64 {
+        let state = self.topic.state.lock();
+        let wanted = state.index.iter().filter(|batch| batch.end() > from.0);
+        wanted.map(|batch| u64::from(batch.payload_len)).sum()
+    }
+
     /// What the other log has to know beside the messages, once nobody writes any more: it comes last.
     pub fn copy_state(&self) -> Vec<u8> {
         let point = self.topic.state.lock().to_go_on_from();
