@@ -259,6 +259,10 @@ impl Place {
                 });
                 return match store {
                     Ok(store) => Ok(Arc::new(store.with_fsync(true))),
+                    Err(_) if matches!(std::fs::exists(&self.root), Ok(false)) => {
+                        Err(self
+                            .closed(&"there is no such directory; mount its volume, or make it"))
+                    }
                     Err(error) => Err(self.closed(&error)),
                 };
             }
@@ -328,7 +332,7 @@ impl Place {
             .with_timeout(ANSWER_TIMEOUT)
     }
 
-    fn closed(&self, error: &object_store::Error) -> PlaceError {
+    fn closed(&self, error: &dyn fmt::Display) -> PlaceError {
         PlaceError::Closed { place: self.to_string(), why: error.to_string() }
     }
 }
