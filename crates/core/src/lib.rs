@@ -20,12 +20,14 @@ pub mod ownership;
 pub mod pattern;
 pub mod policy;
 pub mod position;
+pub mod prefetch;
 pub mod quantity;
 pub mod rate;
 pub mod retention;
 pub mod schema;
 pub mod sequence;
 pub mod shipping;
+pub mod small_map;
 pub mod task;
 pub mod turns;
 

@@ -10,7 +10,9 @@
 //! however many streams it had.
 
 use crate::ids::{Offset, ProducerId};
-use std::collections::{BTreeMap, VecDeque};
+use crate::prefetch::Lines;
+use crate::small_map::SmallMap;
+use std::collections::VecDeque;
 use std::fmt;
 
 /// Producers remembered per topic. Beyond it the one that was silent longest is forgotten, and
@@ -165,7 +167,7 @@ impl Producer {
 /// the same of them.
 #[derive(Debug, Clone, Default)]
 pub struct Sequences {
-    producers: BTreeMap<ProducerId, Producer>,
+    producers: SmallMap<ProducerId, Producer>,
     uses: u64,
     /// Who goes next for want of room, from the back, unless it was used since. Found for many at once: to keep all in
     /// order would cost every batch.
@@ -204,6 +206,8 @@ impl Sequences {
             return Admission::Refused(Fenced { epoch });
         }
         if origin.after <= written && written < origin.first_sequence {
+            // For when it is stored.
+            Lines::end(&known.runs).prefetch();
             self.uses += 1;
             (known.written, known.used) = (batch_last, self.uses);
             return Admission::Append;
@@ -277,7 +281,7 @@ impl Sequences {
         while self.producers.len() >= PRODUCERS_MAX && !self.producers.contains_key(&id) {
             self.forget_oldest();
         }
-        let known = self.producers.entry(id).or_default();
+        let known = self.producers.get_or_insert_with(id, Producer::default);
         known.used = self.uses;
         known
     }

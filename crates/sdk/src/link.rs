@@ -10,6 +10,7 @@ use crate::cluster::{Cluster, Route};
 use crate::consumer::{Member, Queue};
 use crate::error::{Error, Trouble};
 use crate::producer::{Budget, Lane};
+use danube_core::prefetch::Lines;
 use danube_wire::stream::{self, BrokerFrame, ClientFrame};
 use futures::Stream;
 use parking_lot::Mutex;
@@ -234,7 +235,10 @@ impl Link {
             }
         }
         let now = Instant::now();
-        for (lane, ack) in self.find(rest.acks, |state, ack| state.lanes.get(&ack.producer)) {
+        let acks = self.find(rest.acks, |state, ack| state.lanes.get(&ack.producer));
+        acks.iter().for_each(|(lane, _)| lane.prefetch());
+        acks.iter().for_each(|(lane, _)| lane.prefetch_oldest());
+        for (lane, ack) in acks {
             lane.acked(&ack, now);
         }
         for refusal in rest.refusals {
@@ -289,10 +293,12 @@ impl Link {
         &self,
         answers: Vec<A>,
         whose: impl for<'a> Fn(&'a State, &A) -> Option<&'a Arc<T>>,
-    ) -> impl Iterator<Item = (Arc<T>, A)> {
+    ) -> Vec<(Arc<T>, A)> {
         let state = self.state.lock();
-        let found: Vec<_> = answers.iter().map(|answer| whose(&state, answer).cloned()).collect();
-        found.into_iter().zip(answers).filter_map(|(found, answer)| Some((found?, answer)))
+        let each = answers.iter().filter_map(|answer| whose(&state, answer));
+        each.for_each(|found| Lines::counts(found).prefetch());
+        let found = |answer| Some((Arc::clone(whose(&state, &answer)?), answer));
+        answers.into_iter().filter_map(found).collect()
     }
 
     fn forget_producer(&self, number: u32) -> Option<Arc<Lane>> {
@@ -329,6 +335,11 @@ impl Outbox {
     fn next(&self, is_empty: bool, context: &Context<'_>) -> Next {
         let mut state = self.link.state.lock();
         if let Some(speaker) = state.ready.pop_front() {
+            match state.ready.get(2) {
+                Some(Speaker::Producer(lane)) => lane.prefetch(),
+                Some(Speaker::Consumer(member)) => Lines::shared(member).prefetch(),
+                None => {}
+            }
             return Next::Gather(speaker);
         }
         if !is_empty {

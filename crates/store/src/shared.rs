@@ -19,6 +19,7 @@ use crate::topic::Topic;
 use crate::topic::copied::Copied;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::ProgressRecord;
+use danube_core::prefetch::Footprint;
 use danube_core::sequence::Opened;
 use danube_core::{Epoch, Offset, ProducerId, TopicId, WalSyncMode};
 use parking_lot::{Mutex, RwLock};
@@ -91,6 +92,8 @@ pub(crate) struct Write {
     pub sync: WalSyncMode,
     /// Its content.
     pub work: Work,
+    /// What its answer touches.
+    pub answer: Footprint,
 }
 
 /// Progress of a topic that belongs to the messages of another, with the epoch of its handle.

@@ -13,6 +13,7 @@ use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::{Progress, ProgressRecord, Step};
 use danube_core::intent::Persistence;
 use danube_core::sequence::Sequences;
+use danube_core::small_map::SmallMap;
 use danube_core::{Offset, Retention, SubscriptionId, TopicId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -79,7 +80,7 @@ pub(crate) struct TopicState {
     /// The last batches, as far as memory allows.
     pub cached: VecDeque<CachedBatch>,
     /// Subscriptions that have recorded something.
-    pub progress: BTreeMap<SubscriptionId, Tracked>,
+    pub progress: SmallMap<SubscriptionId, Tracked>,
     /// Producers that number their messages.
     pub sequences: Sequences,
     /// What has to have a write before it is answered.
@@ -204,7 +205,7 @@ impl TopicState {
             extents: point.extents.into(),
             gaps: point.gaps.into(),
             lineage: point.lineage,
-            progress: point.progress,
+            progress: point.progress.into_iter().collect(),
             sequences: point.sequences,
             recorded: true,
             ..TopicState::default()
@@ -237,9 +238,9 @@ impl TopicState {
         }
         self.offset_min = self.offset_min.max(point.offset_min);
         self.time = self.time.max(point.time);
-        let inherited = self.progress.remove_entry(&SubscriptionId::INHERITED);
-        (self.progress, self.sequences) = (point.progress, point.sequences);
-        self.progress.extend(inherited);
+        self.progress.retain(|id, _| *id == SubscriptionId::INHERITED);
+        self.progress.extend(point.progress);
+        self.sequences = point.sequences;
     }
 
     /// First offset that the next message may get: above everything that was promised.
@@ -253,7 +254,7 @@ impl TopicState {
 
     /// Takes a recorded step.
     pub(crate) fn apply(&mut self, record: &ProgressRecord) {
-        let tracked = self.progress.entry(record.subscription).or_default();
+        let tracked = self.progress.get_or_insert_with(record.subscription, Tracked::default);
         tracked.anchored |= matches!(record.step, Step::Moved { .. });
         tracked.progress.apply(&record.step);
     }

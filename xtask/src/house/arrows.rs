@@ -20,7 +20,7 @@ struct Row {
 }
 
 const TABLE: &[Row] = &[
-    Row { name: "danube-core", ours: &[], others: Some(&["serde", "thiserror"]) },
+    Row { name: "danube-core", ours: &[], others: Some(&["branches", "serde", "thiserror"]) },
     Row {
         name: "danube-catalog",
         ours: &["danube-core"],

@@ -30,6 +30,7 @@ pub(crate) use selector::Selector;
 
 use crate::options::MetricsOptions;
 use danube_core::delivery::{Note, Stats};
+use danube_core::prefetch::Lines;
 use danube_core::{FaultKind, SubscriptionName, TopicName, ValidationPolicy, WallMs};
 use history::History;
 use list::{
@@ -219,6 +220,19 @@ impl TopicMetrics {
         self.block.observe(place as usize, value, times, Number::add);
     }
 
+    /// What a message touches.
+    pub(crate) fn lines(&self) -> [Lines; 2] {
+        [Lines::of(&self.block), self.block.lines(TopicCounter::NotifierPolls as usize)]
+    }
+
+    /// What a turn of the actor touches.
+    pub(crate) fn lines_of_turn(&self) -> [Lines; 2] {
+        [
+            Lines::of(&self.block),
+            Lines::of(&self.block.counters()[TopicCounter::NotifierPolls as usize]),
+        ]
+    }
+
     /// Counts messages that were stored together and answered together.
     pub(crate) fn published(&self, count: usize, bytes: usize, latency: Duration) {
         self.stored(count, bytes, latency);
@@ -317,6 +331,11 @@ impl Drop for SubscriptionMetrics {
 }
 
 impl SubscriptionMetrics {
+    /// What a message touches.
+    pub(crate) fn lines(&self) -> Lines {
+        self.block.lines(0)
+    }
+
     fn count(&self, counter: SubscriptionCounter, count: u64) {
         self.block.counters()[counter as usize].add_alone(count);
     }

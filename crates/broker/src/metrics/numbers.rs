@@ -6,6 +6,7 @@
 //! Law: a number that only its topic's actor counts may use [`Number::add_alone`]; everything else
 //! uses [`Number::add`].
 
+use danube_core::prefetch::Lines;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -89,6 +90,11 @@ impl Block {
         let Layout { gauges, counters, histograms } = self.layout;
         let before: usize = histograms[..place].iter().map(|classes| classes.len()).sum();
         &self.numbers[gauges + counters + before..][..histograms[place].len()]
+    }
+
+    /// Where its counters from `first` on are, and its histograms.
+    pub(super) fn lines(&self, first: usize) -> Lines {
+        Lines::of(&self.numbers[self.layout.gauges + first..])
     }
 
     /// Counts `value` so many times in a histogram, by one of the two ways to `add`.

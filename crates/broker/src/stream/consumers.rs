@@ -20,6 +20,7 @@ use danube_catalog::access::Permission;
 use danube_catalog::change::CreateSubscription;
 use danube_core::delivery::{AttemptId, Report};
 use danube_core::name::ConsumerName;
+use danube_core::prefetch::Lines;
 use danube_core::{
     ConsumerId, Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId,
     TopicName, TopicPattern,
@@ -79,6 +80,12 @@ impl Seat {
     /// does already.
     pub(super) fn rest(&self, consumer: Waker) -> (Rest, bool) {
         self.topics.rest(self.topic.identity().id, consumer, self.pattern.is_none())
+    }
+
+    /// Asks for what a settlement touches.
+    pub(super) fn prefetch(&self) {
+        self.topic.lines_of_call().into_iter().for_each(Lines::prefetch);
+        Lines::of(self.subscription.as_str()).prefetch();
     }
 
     pub(super) fn topic(&self) -> (TopicId, Option<TopicPattern>) {

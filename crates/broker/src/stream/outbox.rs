@@ -14,6 +14,7 @@ use crate::FastMap;
 use crate::peer::{Role, Serves};
 use crate::topic::{BatchFault, Ended, QueueReader, Terms};
 use crate::topics::Rest;
+use danube_core::prefetch::Lines;
 use danube_core::turns::{Share, Turns};
 use danube_core::{SubscriptionName, TopicId, TopicPattern};
 use danube_store::Appended;
@@ -220,6 +221,17 @@ impl Outbox {
     /// Whether a queue is there, at its topic or resting.
     pub(super) fn has(&self, queue: u32) -> bool {
         self.state.lock().queues.contains_key(&queue)
+    }
+
+    /// Asks for the seats of these queues ahead.
+    pub(super) fn prefetch(&self, queues: impl Iterator<Item = u32> + Clone) {
+        let state = self.state.lock();
+        let seats = queues.filter_map(|queue| match &state.queues.get(&queue)?.place {
+            Place::AtTopic(seat, _) => Some(seat),
+            Place::Resting { .. } => None,
+        });
+        seats.clone().for_each(|seat| Lines::shared(seat).prefetch());
+        seats.for_each(|seat| seat.prefetch());
     }
 
     /// The consumer that a queue belongs to, and its place at the topic.

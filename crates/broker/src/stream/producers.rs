@@ -20,6 +20,7 @@ use bytes::Bytes;
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
+use danube_core::prefetch::{Footprint, Lines};
 use danube_core::sequence::{Origin, RUNS_MAX};
 use danube_core::{Delivery, Fault, TopicId, TopicName};
 use danube_store::{Appended, Appends, RecordBatchBuilder};
@@ -54,6 +55,8 @@ pub(super) struct Producer {
     /// Batches that are not answered.
     under_way: Arc<AtomicU32>,
     skipped: Skipped,
+    /// What a batch touches on its way to the log, and what its answer does.
+    footprints: (Footprint, Footprint),
 }
 
 impl Producer {
@@ -117,6 +120,9 @@ impl Producers {
 
     /// Hands the batches of a frame to their topics; the log gets them as one group.
     pub(super) async fn publish(&mut self, pass: &Pass, batches: Vec<Batch>) {
+        let producers = || batches.iter().filter_map(|batch| self.open.get(&batch.producer));
+        producers().for_each(|producer| Lines::of(producer).prefetch());
+        producers().for_each(|producer| producer.footprints.0.prefetch());
         let mut appends = Appends::default();
         for batch in batches {
             self.publish_batch(pass, batch, &mut appends).await;
@@ -160,7 +166,7 @@ impl Producers {
         let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
         let of = (number, first_sequence, count);
         let answer = PublishAnswer::owed(&self.outbox, &producer.under_way, of);
-        let metrics = Arc::clone(producer.topic.metrics());
+        let topic = TopicHandle::clone(&producer.topic);
         let traced = (!traced.is_empty()).then(|| {
             let (context, topic) = (Arc::clone(&self.context), producer.topic.clone());
             Box::new(Traced { context, topic, messages: traced })
@@ -170,15 +176,16 @@ impl Producers {
             batch,
             arrived,
             permit,
-            done: Box::new(move |result| {
+            footprint: producer.footprints.1,
+            done: move |result: Result<Appended, BatchFault>| {
                 if let Err(fault) = &result {
-                    metrics.refused(fault.kind(), count.into());
+                    topic.metrics().refused(fault.kind(), count.into());
                 }
                 if let Some(traced) = traced {
                     traced.end(arrived, &result);
                 }
                 answer.tell(result);
-            }),
+            },
         };
         if let Err(unsent) = producer.topic.publish_batch(&producer.name, publish, appends).await {
             let name = &producer.topic.identity().name;
@@ -400,12 +407,16 @@ pub(super) async fn open(
         AccessMode::Shared => Stay::Publish,
     };
     let topic = handle.for_client(stay);
+    let (wrapping, under_way, lines) = (Wrapping::new(id, &name), Arc::default(), topic.lines());
+    let own = Lines::shared(&under_way);
+    let on_its_way = lines.0.into_iter().chain([own, wrapping.lines()]).collect();
     let producer = Producer {
+        footprints: (on_its_way, lines.1.into_iter().chain([own]).collect()),
         topic,
-        wrapping: Wrapping::new(id, &name),
+        wrapping,
         name,
         origin: Origin { producer: id, epoch: opened.epoch, after: 0, first_sequence: 0 },
-        under_way: Arc::default(),
+        under_way,
         skipped: Skipped::default(),
     };
     Ok((producer, answer))

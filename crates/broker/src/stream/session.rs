@@ -80,7 +80,7 @@ pub(super) fn serve(
 enum Done {
     Opened {
         number: u32,
-        opened: Result<(Producer, proto::ProducerOpened), Refused>,
+        opened: Result<Box<(Producer, proto::ProducerOpened)>, Refused>,
     },
     Joined {
         consumer: u32,
@@ -154,6 +154,7 @@ impl Reader {
         for credit in rest.credits {
             self.outbox.give(credit);
         }
+        self.outbox.prefetch(rest.settles.iter().map(|request| request.queue));
         for request in rest.settles {
             self.outbox.room().await;
             consumers::settle(&self.outbox, request).await;
@@ -178,7 +179,8 @@ impl Reader {
 
     fn done(&mut self, done: Done) {
         match done {
-            Done::Opened { number, opened: Ok((producer, opened)) } => {
+            Done::Opened { number, opened: Ok(opened) } => {
+                let (producer, opened) = *opened;
                 self.outbox.producer_opened(opened, producer.topic());
                 self.producers.add(number, producer);
             }
@@ -219,7 +221,10 @@ impl Reader {
         let (context, pass) = (Arc::clone(&self.context), Arc::clone(&self.pass));
         self.start(async move {
             let opened = producers::open(&context, &pass, &request).await;
-            Done::Opened { number: request.producer, opened: opened.map_err(Refused::from) }
+            Done::Opened {
+                number: request.producer,
+                opened: opened.map(Box::new).map_err(Refused::from),
+            }
         })
         .await;
     }

@@ -24,18 +24,19 @@ use danube_catalog::change::{Change, DeleteSubscription};
 use danube_catalog::settings::{Limit, Setting};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::ownership::Drain;
+use danube_core::prefetch::{Footprint, Lines};
 use danube_core::{
     ConsumerId, Delivery, Fault, FaultKind, ProducerId, SubscriptionName, SubscriptionType, Tick,
     TopicPattern,
 };
 use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::mpsc::Receiver;
+use tokio::task::coop::consume_budget;
 
-/// Requests that one turn takes from the mailbox.
-const TURN_LEN_MAX: usize = 256;
 /// How old the topic's gauges may be.
 pub(super) const MEASURE_DELAY_MS: u64 = 1_000;
 
@@ -52,18 +53,22 @@ pub(super) struct TopicActor {
     shared: Arc<Shared>,
     dispatch: Box<dyn Dispatch>,
     consumers: HashMap<ConsumerId, Consumer>,
-    requests: Receiver<Message>,
     measured: Measured,
     /// When the gauges are brought up to date; `None` while they are.
     measure_at: Option<Tick>,
+    /// What a turn touches, as it was a second ago at most while the topic is busy.
+    footprint: Footprint<24>,
+}
+
+impl Drop for TopicActor {
+    /// Also after a panic nobody waits for it: a request that is dropped is answered.
+    fn drop(&mut self) {
+        self.shared.mailbox.close();
+    }
 }
 
 impl TopicActor {
-    pub(super) fn load(
-        shared: &Arc<Shared>,
-        record: &catalog::Topic,
-        requests: Receiver<Message>,
-    ) -> TopicActor {
+    pub(super) fn load(shared: &Arc<Shared>, record: &catalog::Topic) -> TopicActor {
         let Shared { home, topic, metrics, signals, vitals, .. } = &**shared;
         let mut consumers = HashMap::new();
         for (name, subscription) in &record.subscriptions {
@@ -95,15 +100,14 @@ impl TopicActor {
             shared: Arc::clone(shared),
             dispatch,
             consumers,
-            requests,
             measured,
             measure_at: None,
+            footprint: Footprint::default(),
         }
     }
 
     /// Works until it is told to end; answers who was attached.
     pub(super) async fn run(mut self) -> Vec<ConsumerId> {
-        let mut inbox = Vec::new();
         let signals = Arc::clone(&self.shared.signals);
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         let mut armed = None;
@@ -122,8 +126,17 @@ impl TopicActor {
                 timer.as_mut().reset(self.shared.home.clock.instant(at));
                 armed = Some(at);
             }
+            let mut has_slept = false;
+            // Never ready; it is the first to be polled when the actor is woken.
+            let prefetch = poll_fn(|_| {
+                if std::mem::replace(&mut has_slept, true) {
+                    self.footprint.prefetch();
+                }
+                Poll::Pending
+            });
             let by_timer = tokio::select! {
-                _ = self.requests.recv_many(&mut inbox, TURN_LEN_MAX) => false,
+                biased;
+                never = prefetch => never,
                 () = signals.woken() => false,
                 () = timer.as_mut(), if armed.is_some() => true,
             };
@@ -137,24 +150,20 @@ impl TopicActor {
             // Before anybody is answered, who would then let go of the topic.
             self.shared.vitals.rest(false);
             self.shared.metrics.turn(by_timer);
-            self.turn(&mut inbox);
-            // An idle topic keeps no room for what does not come.
-            if self.measure_at.is_none() {
-                inbox = Vec::new();
-            }
+            self.turn(self.shared.mailbox.take());
+            // One that always has something to do lets the others have their turns.
+            consume_budget().await;
         };
         // What was asked before is done; what comes later finds the mailbox closed, and goes to the
         // topic's next actor.
-        self.requests.close();
-        while self.requests.recv_many(&mut inbox, TURN_LEN_MAX).await > 0 {}
-        self.turn(&mut inbox);
+        self.turn(self.shared.mailbox.close());
         self.end_streams(why);
-        self.consumers.into_keys().collect()
+        self.consumers.keys().copied().collect()
     }
 
-    fn turn(&mut self, inbox: &mut Vec<Message>) {
+    fn turn(&mut self, requests: Vec<Message>) {
         let now = self.shared.home.clock.now();
-        for message in inbox.drain(..) {
+        for message in requests {
             self.on_message(now, message);
         }
         for subscription in self.dispatch.advance(now) {
@@ -177,8 +186,22 @@ impl TopicActor {
                 self.measure_at = None;
             }
             Some(_) => {}
-            None => self.measure_at = Some(now.after_ms(MEASURE_DELAY_MS)),
+            None => {
+                self.measure_at = Some(now.after_ms(MEASURE_DELAY_MS));
+                self.footprint = self.lines().collect();
+            }
         }
+    }
+
+    fn lines(&self) -> impl Iterator<Item = Lines> {
+        let Shared { signals, topic, metrics, .. } = &*self.shared;
+        let own = [
+            Lines::shared(signals),
+            Lines::of(&*self.shared),
+            Lines::of(&*self.dispatch),
+            Lines::shared(topic),
+        ];
+        own.into_iter().chain(metrics.lines_of_turn()).chain(self.dispatch.lines())
     }
 
     fn on_message(&mut self, now: Tick, message: Message) {
@@ -230,7 +253,6 @@ impl TopicActor {
             }
             Message::Purge { to, reply } => self.dispatch.purge(now, to, reply),
             Message::Tasks(call) => self.on_tasks(now, *call),
-            Message::LogGrew => {}
             Message::Describe { reply } => {
                 let _ = reply.send(Ok(self.describe(now)));
             }

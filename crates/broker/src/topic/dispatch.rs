@@ -14,6 +14,7 @@ use super::stream::{Ended, Wire};
 use super::tasks::TaskCall;
 use super::vitals::Sums;
 use danube_catalog as catalog;
+use danube_core::prefetch::Lines;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
 };
@@ -133,6 +134,11 @@ pub(super) trait Dispatch: Send {
 
     /// When [`Dispatch::advance`] has to be called next, if nothing else happens.
     fn next_deadline(&self) -> Option<Tick>;
+
+    /// What of its state a message touches, beside this itself.
+    fn lines(&self) -> Vec<Lines> {
+        Vec::new()
+    }
 
     /// How many subscriptions there are.
     fn subscription_count(&self) -> usize;

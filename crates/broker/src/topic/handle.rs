@@ -9,6 +9,7 @@ use super::actor::TopicActor;
 use super::claim::{self, Claim, Outcome, Settling};
 use super::describe::TopicDescription;
 use super::entrance::Entrance;
+use super::mailbox::Mailbox;
 use super::message::{AccessMode, Message, OpenedProducer, OpenedStream, Reply, Subscribe};
 use super::route::Home;
 use super::stream::{Signals, Wire};
@@ -20,6 +21,7 @@ use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
 use danube_core::ownership::Drain;
+use danube_core::prefetch::Lines;
 use danube_core::{
     ConsumerId, Delivery, Fault, Offset, ProducerId, SubscriptionName, Tick, TopicName,
 };
@@ -29,8 +31,7 @@ use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
-use tokio::sync::mpsc::error::SendError;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 /// Who holds a topic that nobody uses: the table of topics, its actor, and the end of its life.
 const HOLDERS_AT_REST: usize = 3;
@@ -55,7 +56,7 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<TopicMetrics>,
     pub(super) vitals: Vitals,
     pub(super) signals: Arc<Signals>,
-    pub(super) mailbox: mpsc::Sender<Message>,
+    pub(super) mailbox: Mailbox<Message>,
     /// There for a topic that keeps its messages.
     pub(super) log: Option<TopicLog>,
     /// How many guests it has ([`Stay`]), and how many of them are consumers.
@@ -64,6 +65,14 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// Has the actor take a request, once there is room for it.
+    ///
+    /// # Errors
+    /// The request, when the actor has ended.
+    pub(super) async fn ask(&self, message: Message) -> Result<(), Message> {
+        self.mailbox.put(message).await.inspect(|()| self.signals.wake())
+    }
+
     /// Producers that are there: on a stream, or by a sign of life.
     pub(super) fn producers(&self, now: Tick) -> usize {
         let consumers = self.guest_consumers.load(Ordering::Acquire) as usize;
@@ -128,7 +137,6 @@ impl TopicHandle {
     ) -> (TopicHandle, impl Future<Output = Attached> + Send + use<>) {
         let settings = home.settings(catalog, name, topic);
         let identity = Arc::new(TopicIdentity::new(name, topic, settings));
-        let (mailbox, requests) = mpsc::channel(MAILBOX_LEN_MAX);
         let metrics = home.metrics.topic(name);
         let gate = TopicGate::new(name, &metrics);
         gate.set(home, catalog, topic);
@@ -140,13 +148,13 @@ impl TopicHandle {
             metrics,
             vitals: Vitals::default(),
             signals: Arc::default(),
-            mailbox,
+            mailbox: Mailbox::new(MAILBOX_LEN_MAX),
             log: is_kept.then(|| home.store.topic(identity.id, identity.epoch)),
             guests: AtomicUsize::new(0),
             guest_consumers: AtomicU64::new(0),
             topic: identity,
         });
-        let actor = TopicActor::load(&shared, topic, requests);
+        let actor = TopicActor::load(&shared, topic);
         let handle = TopicHandle(Arc::clone(&shared));
         let life = async move {
             // A defect of one topic must not keep it from being loaded again.
@@ -206,6 +214,11 @@ impl TopicHandle {
         &self.0.topic
     }
 
+    /// What a call touches first.
+    pub(crate) fn lines_of_call(&self) -> [Lines; 2] {
+        [Lines::of(&self.0.mailbox), Lines::of(&self.0.signals)]
+    }
+
     /// One of the limits that hold now; 0 is no limit.
     pub(crate) fn limit(&self, limit: Limit) -> u32 {
         self.0.topic.limit(limit)
@@ -248,11 +261,11 @@ impl TopicHandle {
 
     /// Puts a message into the mailbox of whoever serves the topic.
     async fn send(&self, message: Message) -> Result<(), Fault> {
-        let mut sent = self.0.mailbox.send(message).await;
+        let mut sent = self.0.ask(message).await;
         let mut last: Option<TopicHandle> = None;
-        while let Err(SendError(unsent)) = sent {
+        while let Err(unsent) = sent {
             let next = Box::pin(last.as_ref().unwrap_or(self).next()).await?;
-            sent = last.insert(next).0.mailbox.send(unsent).await;
+            sent = last.insert(next).0.ask(unsent).await;
         }
         Ok(())
     }
@@ -377,14 +390,12 @@ impl TopicHandle {
         self.0.topic.settings.store(settings);
         self.0.gate.set(schemas, catalog, topic);
         // One that has just ended reads the catalog when it is loaded again.
-        let _ = self.0.mailbox.send(Message::CatalogChanged).await;
+        let _ = self.0.ask(Message::CatalogChanged).await;
     }
 
     /// Tells the topic that its log has more than it appended itself.
     pub(crate) fn log_grew(&self) {
-        // One that has its mailbox full takes a turn anyway, and one that stopped reads it all when
-        // it is loaded again.
-        let _ = self.0.mailbox.try_send(Message::LogGrew);
+        self.0.signals.wake();
     }
 
     /// Removes everything below `to`; answers once a restart would know.

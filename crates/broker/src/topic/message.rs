@@ -9,6 +9,7 @@ use super::stream::{QueueReader, Wire};
 use super::tasks::TaskCall;
 use danube_catalog as catalog;
 use danube_core::name::{ConsumerName, ProducerName};
+use danube_core::prefetch::Footprint;
 use danube_core::sequence::{Opened, SequenceRefusal};
 use danube_core::{
     ConsumerId, Fault, FaultKind, Offset, ProducerId, SubscriptionName, SubscriptionType,
@@ -33,7 +34,7 @@ pub(crate) enum AccessMode {
 }
 
 /// Messages of one producer on their way to the log.
-pub(crate) struct PublishBatch {
+pub(crate) struct PublishBatch<D = Published> {
     pub(crate) producer: ProducerId,
     /// Its records, which say who numbered them, if anybody did.
     pub(crate) batch: RecordBatch,
@@ -41,7 +42,17 @@ pub(crate) struct PublishBatch {
     pub(crate) arrived: Duration,
     /// The memory it holds until it is answered.
     pub(crate) permit: OwnedSemaphorePermit,
-    pub(crate) done: Published,
+    pub(crate) done: D,
+    /// What the answer touches.
+    pub(crate) footprint: Footprint,
+}
+
+impl<D: FnOnce(Result<Appended, BatchFault>) + Send + 'static> PublishBatch<D> {
+    /// As it waits in a mailbox, or comes back.
+    pub(super) fn boxed(self) -> Box<PublishBatch> {
+        let PublishBatch { producer, batch, arrived, permit, done, footprint } = self;
+        Box::new(PublishBatch { producer, batch, arrived, permit, done: Box::new(done), footprint })
+    }
 }
 
 /// Called once with what became of a batch, from whatever thread knows.
@@ -173,8 +184,6 @@ pub(crate) enum Message {
     },
     /// Something about tasks.
     Tasks(Box<TaskCall>),
-    /// Somebody else has appended to the topic's log; the turn itself looks.
-    LogGrew,
     Describe {
         reply: Reply<TopicDescription>,
     },

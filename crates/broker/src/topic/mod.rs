@@ -16,6 +16,7 @@ mod dispatch;
 mod entrance;
 mod fanout;
 mod handle;
+mod mailbox;
 mod marks;
 mod message;
 mod producers;

@@ -5,8 +5,8 @@
 //! was here before the last restart.
 
 use super::message::AccessMode;
-use crate::FastMap;
 use danube_core::name::ProducerName;
+use danube_core::small_map::SmallMap;
 use danube_core::{Fault, ProducerId, Tick, TopicId};
 
 /// How long a producer may be silent before it counts as gone, and another may take the place of an
@@ -30,14 +30,14 @@ struct Producer {
 /// The producers of one topic.
 pub(super) struct Producers {
     topic: TopicId,
-    known: FastMap<ProducerId, Producer>,
+    known: SmallMap<ProducerId, Producer>,
     /// Most at a time; 0 means unlimited.
     limit: u32,
 }
 
 impl Producers {
     pub(super) fn new(topic: TopicId, limit: u32) -> Producers {
-        Producers { topic, known: FastMap::default(), limit }
+        Producers { topic, known: SmallMap::default(), limit }
     }
 
     /// From now on at most `limit` at a time; those who are here stay.

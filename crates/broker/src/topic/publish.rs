@@ -7,13 +7,14 @@
 //! Law: an answer is never given before the log's.
 
 use super::entrance::Turned;
-use super::message::{BatchFault, Message, PublishBatch, Published};
+use super::message::{BatchFault, Message, PublishBatch};
 use super::{TopicHandle, TopicIdentity};
 use crate::clock::Clock;
 use crate::node::Node;
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::ProgressRecord;
 use danube_core::name::ProducerName;
+use danube_core::prefetch::{Footprint, Lines};
 use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
 use danube_store::{AppendError, Appended, Appends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
@@ -45,11 +46,18 @@ impl TopicHandle {
         let batch = batch.build().ok_or_else(|| Fault::internal("nothing to publish"))?;
         let (reply, answer) = oneshot::channel();
         let arrived = node.clock.elapsed();
-        let done = Box::new(move |result: Result<Appended, BatchFault>| {
+        let done = move |result: Result<Appended, BatchFault>| {
             // A producer that went away does not want the answer.
             let _ = reply.send(result.map(|appended| appended.first).map_err(Fault::from));
-        });
-        let publish = PublishBatch { producer, batch, arrived, permit, done };
+        };
+        let publish = PublishBatch {
+            producer,
+            batch,
+            arrived,
+            permit,
+            done,
+            footprint: Footprint::default(),
+        };
         let sent = async {
             let mut sent =
                 self.publish_batch(&producer_name, publish, &mut Appends::default()).await;
@@ -72,7 +80,7 @@ impl TopicHandle {
     pub(crate) async fn publish_batch(
         &self,
         producer: &ProducerName,
-        batch: PublishBatch,
+        batch: PublishBatch<impl FnOnce(Result<Appended, BatchFault>) + Send + 'static>,
         appends: &mut Appends,
     ) -> Result<(), Box<PublishBatch>> {
         if let Some(log) = &self.0.log {
@@ -80,8 +88,8 @@ impl TopicHandle {
         }
         // The others must not wait for room in this mailbox.
         appends.send();
-        let sent = self.0.mailbox.send(Message::Publish(producer.clone(), Box::new(batch))).await;
-        sent.map_err(|refused| match refused.0 {
+        let sent = self.0.ask(Message::Publish(producer.clone(), batch.boxed())).await;
+        sent.map_err(|refused| match refused {
             Message::Publish(_, batch) => batch,
             _ => unreachable!("it comes back as it was sent"),
         })
@@ -158,17 +166,13 @@ impl TopicHandle {
         Ok(held)
     }
 
-    /// Has an answer wait until the shared store has what it is about.
-    fn once_shipped(&self, done: Published) -> Published {
-        let shared = Arc::clone(&self.0);
-        Box::new(move |result| {
-            let Ok(appended) = result else { return done(result) };
-            let topic = Arc::clone(&shared.topic);
-            shared.home.store.when_shipped(move |outcome| {
-                let fault = |error| BatchFault::Fault(append_fault(&topic, &error));
-                done(outcome.map(|()| appended).map_err(fault));
-            });
-        })
+    /// What of the topic a publish touches on its way to the log, and what its answer does.
+    pub(crate) fn lines(&self) -> ([Lines; 3], [Lines; 4]) {
+        let shared = &self.0;
+        let log = shared.log.as_ref().map(TopicLog::lines_of_write).unwrap_or_default();
+        let [metrics, numbers] = shared.metrics.lines();
+        let answer = [Lines::shared(shared), metrics, numbers, Lines::of(&*shared.signals)];
+        ([Lines::shared(shared), Lines::of(&*shared.topic), log], answer)
     }
 
     /// Sends a batch to the log, if the topic's entrance lets it pass.
@@ -176,7 +180,7 @@ impl TopicHandle {
         &self,
         log: &TopicLog,
         producer: &ProducerName,
-        batch: PublishBatch,
+        batch: PublishBatch<impl FnOnce(Result<Appended, BatchFault>) + Send + 'static>,
         appends: &mut Appends,
     ) -> Result<(), Box<PublishBatch>> {
         let shared = Arc::clone(&self.0);
@@ -195,15 +199,15 @@ impl TopicHandle {
         }
         match shared.entrance.admit(now, batch.producer, producer, count) {
             Ok(()) => {}
-            Err(Turned::Away) => return Err(Box::new(batch)),
+            Err(Turned::Away) => return Err(batch.boxed()),
             Err(Turned::Down(fault)) => {
                 (batch.done)(Err(BatchFault::Fault(fault)));
                 return Ok(());
             }
         }
-        let PublishBatch { batch, arrived, permit, done, .. } = batch;
+        let PublishBatch { batch, arrived, permit, done, footprint, .. } = batch;
         let (count, bytes) = (batch.len(), batch.byte_len());
-        let done = if shared.home.storage.holds(level) { self.once_shipped(done) } else { done };
+        let is_held = shared.home.storage.holds(level);
         log.append_batch(batch, shared.topic.wal_sync_mode(), appends, move |result| {
             if result.is_ok() {
                 let latency = shared.home.clock.elapsed().saturating_sub(arrived);
@@ -211,15 +215,32 @@ impl TopicHandle {
                 shared.metrics.appended(count, bytes);
             }
             drop(permit);
-            done(result.map_err(|error| match error {
-                AppendError::Sequence { why, .. } => BatchFault::Sequence(why),
-                error => BatchFault::Fault(append_fault(&shared.topic, &error)),
-            }));
+            match result {
+                Ok(appended) if is_held => {
+                    let topic = Arc::clone(&shared.topic);
+                    shared
+                        .home
+                        .store
+                        .when_shipped(move |it| done(answer(&topic, it.map(|()| appended))));
+                }
+                result => done(answer(&shared.topic, result)),
+            }
             shared.signals.log_grew();
             drop(write);
         });
+        appends.answered_at(footprint);
         Ok(())
     }
+}
+
+fn answer(
+    topic: &TopicIdentity,
+    result: Result<Appended, AppendError>,
+) -> Result<Appended, BatchFault> {
+    result.map_err(|error| match error {
+        AppendError::Sequence { why, .. } => BatchFault::Sequence(why),
+        error => BatchFault::Fault(append_fault(topic, &error)),
+    })
 }
 
 /// What a client is told when the log could not take its message or its ack.

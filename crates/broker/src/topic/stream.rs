@@ -12,6 +12,7 @@ use crate::cluster::lease::Ownership;
 use crate::peer::{Connection, Role};
 use danube_core::delivery::AttemptId;
 use danube_core::ownership::Drain;
+use danube_core::prefetch::Lines;
 use danube_core::task::attribute::ROOT;
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId};
 use danube_wire::delivery::{Delivery, Envelope};
@@ -405,6 +406,13 @@ impl ConsumerQueue {
         ConsumerQueue { shared, aside: Vec::new(), connection: None }
     }
 
+    /// What a delivery touches, beside this itself.
+    pub(super) fn lines(&self) -> [Lines; 4] {
+        let queue = self.shared.queue.lock();
+        let waker = queue.waker.as_ref().map(|waker| Lines::at(waker.data())).unwrap_or_default();
+        [Lines::shared(&self.shared), Lines::list(&self.aside), Lines::end(&queue.items), waker]
+    }
+
     pub(super) fn generation(&self) -> u64 {
         self.shared.key.generation
     }
@@ -576,6 +584,10 @@ impl QueueReader {
             drained += 1 + queue.skip_void();
             took = true;
             take(delivery, queue.items.len());
+        }
+        if queue.items.is_empty() {
+            // The next one comes to the same place, which is asked for ahead.
+            queue.items.clear();
         }
         shared.count_drained(drained);
         // Also after the last one, so that nobody has to ask again to hear of the next.

@@ -7,7 +7,7 @@
 
 use super::slot::SlotId;
 use crate::ids::Offset;
-use std::collections::BTreeMap;
+use crate::small_map::SmallMap;
 
 /// Offsets of one page, as a power of two.
 const PAGE_BITS: u32 = 5;
@@ -16,7 +16,7 @@ const PAGE_LEN: usize = 1 << PAGE_BITS;
 /// Which slot an offset has.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Index {
-    pages: BTreeMap<u64, Page>,
+    pages: SmallMap<u64, Page>,
 }
 
 #[derive(Debug, Clone)]
@@ -36,7 +36,7 @@ impl Index {
     pub fn insert(&mut self, offset: Offset, id: SlotId) {
         let (page, place) = split(offset);
         let empty = || Page { taken: 0, slots: Box::new([0; PAGE_LEN]) };
-        let page = self.pages.entry(page).or_insert_with(empty);
+        let page = self.pages.get_or_insert_with(page, empty);
         debug_assert!(page.taken & 1 << place == 0, "offset {offset} has two slots");
         page.taken |= 1 << place;
         page.slots[place] = id;
@@ -69,6 +69,7 @@ fn split(offset: Offset) -> (u64, usize) {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::collections::BTreeMap;
 
     proptest! {
         #[test]

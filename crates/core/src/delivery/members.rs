@@ -9,7 +9,7 @@ use super::glob;
 use super::ring::Ring;
 use crate::ids::{ConsumerId, Tick};
 use crate::policy::SubscriptionType;
-use std::collections::BTreeMap;
+use crate::small_map::SmallMap;
 use std::fmt;
 
 /// How long a consumer that has subscribed but not opened its stream yet counts as live, in
@@ -19,9 +19,9 @@ pub const OPEN_GRACE_MS: u64 = 10_000;
 /// The consumers of one subscription.
 #[derive(Debug, Clone, Default)]
 pub struct Members {
-    by_id: BTreeMap<ConsumerId, Member>,
+    by_id: SmallMap<ConsumerId, Member>,
     /// Consumers with an open stream, by place.
-    line: BTreeMap<u64, ConsumerId>,
+    line: SmallMap<u64, ConsumerId>,
     /// Next place to give.
     next_place: u64,
     /// Who receives everything in Exclusive and Failover; keeps it while its stream is open.

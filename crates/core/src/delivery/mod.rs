@@ -69,6 +69,7 @@ pub use why::{Owed, Stats, Why};
 
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::{FailurePolicy, SubscriptionType};
+use crate::prefetch::Lines;
 use crate::rate::RateLimit;
 use crate::task::{KeyHash, QueuePolicy};
 use bodies::Bodies;
@@ -368,6 +369,12 @@ impl Subscription {
     /// How it works now.
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// What of its state a message touches, beside the engine itself.
+    pub fn lines(&self) -> impl Iterator<Item = Lines> {
+        let streams = self.streams.lines().into_iter();
+        streams.chain(self.slots.lines()).chain([Lines::list(&self.bodies.newest)])
     }
 
     /// Which life its deliveries belong to: raised by each seek. What was delivered in an earlier

@@ -19,6 +19,7 @@
 
 use super::index::Index;
 use crate::ids::{Offset, Tick};
+use crate::prefetch::Lines;
 
 /// A slot's number. It is given again once the slot is gone.
 pub(super) type SlotId = u32;
@@ -217,6 +218,10 @@ impl Slots {
 
     pub fn len(&self) -> usize {
         self.len
+    }
+
+    pub fn lines(&self) -> [Lines; 2] {
+        [Lines::list(&self.chunks), self.chunks.first().map(Lines::list).unwrap_or_default()]
     }
 
     pub fn counts(&self) -> Counts {

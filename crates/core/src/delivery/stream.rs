@@ -5,7 +5,9 @@
 
 use super::slot::{SlotId, StreamNo};
 use crate::ids::{ConsumerId, Offset};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::prefetch::Lines;
+use crate::small_map::SmallMap;
+use std::collections::{BTreeSet, VecDeque};
 
 /// One open stream.
 #[derive(Debug, Clone)]
@@ -66,11 +68,16 @@ impl Stream {
 /// All open streams.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Streams {
-    numbers: BTreeMap<ConsumerId, StreamNo>,
+    numbers: SmallMap<ConsumerId, StreamNo>,
     list: Vec<Option<Stream>>,
 }
 
 impl Streams {
+    pub fn lines(&self) -> [Lines; 2] {
+        let queue = self.iter().next().map(|first| Lines::end(&first.queue));
+        [self.list.first().map(Lines::of), queue].map(Option::unwrap_or_default)
+    }
+
     /// The number of a consumer's stream.
     pub fn number(&self, consumer: ConsumerId) -> Option<StreamNo> {
         self.numbers.get(&consumer).copied()

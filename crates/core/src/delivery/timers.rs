@@ -13,7 +13,7 @@
 use super::slot::{NIL, SlotId, Slots, State};
 use super::{Effect, Subscription};
 use crate::ids::{Offset, Tick};
-use std::collections::BTreeMap;
+use crate::small_map::SmallMap;
 
 /// Delayed messages of a subscription outside its window, unless configured otherwise.
 pub const DELAYED_MAX: u32 = 65_536;
@@ -22,13 +22,13 @@ pub const DELAYED_MAX: u32 = 65_536;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Timers {
     /// First slot of each moment; the others of it are linked through the slots.
-    first: BTreeMap<Tick, SlotId>,
+    first: SmallMap<Tick, SlotId>,
 }
 
 impl Timers {
     /// The earliest timer.
     pub fn next(&self) -> Option<Tick> {
-        self.first.first_key_value().map(|(tick, _)| *tick)
+        self.first.keys().next().copied()
     }
 
     /// Messages whose timer is due, earliest first.

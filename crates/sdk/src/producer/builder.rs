@@ -207,7 +207,8 @@ impl ProducerBuilder {
         }
         // Made before the wait, so that lanes are let go if one of them cannot be opened.
         let (topic, cluster) = (self.topic, self.cluster);
-        let producer = Producer { topic, cluster, lanes, turn: AtomicUsize::new(0), tasks };
+        let producer =
+            Producer { topic, cluster, lanes: lanes.into(), turn: AtomicUsize::new(0), tasks };
         let closed = |_| Error::Closed { who: format!("topic `{}`", producer.topic) };
         for answer in try_join_all(opened).await.map_err(closed)? {
             answer?;

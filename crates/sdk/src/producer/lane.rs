@@ -12,6 +12,7 @@ use super::receipt::{BatchState, Receipt, Receipts};
 use crate::error::{Error, Trouble};
 use crate::link::Link;
 use crate::message::NewMessage;
+use danube_core::prefetch::Lines;
 use danube_wire::proto::stream::{
     CloseProducer, Delivery, OpenProducer, ProducerOpened, PublishAck, PublishRefusal,
     SchemaReference,
@@ -121,6 +122,16 @@ impl Lane {
         self.inner.lock().queue.schema()
     }
 
+    /// Asks for its state ahead.
+    pub(crate) fn prefetch(&self) {
+        Lines::of(&self.inner).prefetch();
+    }
+
+    /// Asks for what an answer to its oldest batch touches.
+    pub(crate) fn prefetch_oldest(&self) {
+        self.inner.lock().queue.lines().into_iter().for_each(Lines::prefetch);
+    }
+
     /// The longest that anything takes.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout
@@ -196,6 +207,7 @@ impl Lane {
         self: &Arc<Lane>,
         add: impl FnOnce(&mut Queue, &mut dyn FnMut() -> Instant) -> T,
     ) -> T {
+        self.prefetch();
         let mut inner = self.inner.lock();
         let mut begun = None;
         let added = add(&mut inner.queue, &mut || *begun.insert(Instant::now()));

@@ -31,6 +31,7 @@ use danube_core::ids::partition_of;
 use danube_wire::stream::Message;
 use futures::future::join_all;
 use serde::Serialize;
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -43,7 +44,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub struct Producer {
     topic: String,
     cluster: Arc<Cluster>,
-    lanes: Vec<Arc<Lane>>,
+    lanes: SmallVec<[Arc<Lane>; 1]>,
     turn: AtomicUsize,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }

@@ -20,6 +20,7 @@ use super::receipt::{BatchState, Receipt};
 use crate::error::{Error, Trouble};
 use crate::message::Place;
 use bytes::BytesMut;
+use danube_core::prefetch::Lines;
 use danube_wire::proto::stream::ProducerOpened;
 use danube_wire::stream::{Batch, EncodedMessages, Message};
 use std::collections::VecDeque;
@@ -146,6 +147,11 @@ impl Queue {
     /// What was resolved since the last call; to be told without a lock on the queue.
     pub(super) fn resolutions(&mut self) -> Resolutions {
         std::mem::take(&mut self.resolved)
+    }
+
+    /// What an answer to the oldest batch touches.
+    pub(super) fn lines(&self) -> [Lines; 2] {
+        [Lines::counts(&self.place), self.batches.front().map(Lines::of).unwrap_or_default()]
     }
 
     /// What the broker wants a person to know.

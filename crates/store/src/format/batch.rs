@@ -14,6 +14,7 @@
 use crate::format::extras::Extras;
 use crate::format::frame::RECORD_LEN_BYTES;
 use bytes::{BufMut, Bytes, BytesMut};
+use danube_core::prefetch::Lines;
 use danube_core::sequence::Origin;
 use std::ops::Range;
 use std::sync::Arc;
@@ -159,6 +160,11 @@ impl RecordBatch {
         let starts = starts[..count.saturating_sub(1)].to_vec();
         let crc = crc32c::crc32c(&payload);
         RecordBatch(Arc::new(Laid { payload, front: *front, starts, crc, origin: None }))
+    }
+
+    /// Where all but its bytes is.
+    pub(crate) fn lines(&self) -> Lines {
+        Lines::shared(&self.0)
     }
 
     /// Who numbered the records, if anybody did.

@@ -179,7 +179,7 @@ impl Writer {
         counters.frames.fetch_add(self.tip.lsn - begun.lsn, Relaxed);
         self.shared.settled.store(kept.lsn, Release);
         gone.into_iter().for_each(|kept| self.journal.keep(kept));
-        early.into_iter().for_each(|framed| self.publish(framed, false));
+        self.publish_all(early, false);
         if late.is_empty() {
             self.journal.sync_beside(self.tip.lsn);
             return self.flushed(started);
@@ -195,7 +195,7 @@ impl Writer {
         }
         self.flushed(started);
         self.shared.settled.store(self.tip.lsn, Release);
-        late.into_iter().for_each(|framed| self.publish(framed, true));
+        self.publish_all(late, true);
     }
 
     fn flushed(&self, started: Duration) {
@@ -209,9 +209,17 @@ impl Writer {
         self.shared.disk_failed(error);
     }
 
+    fn publish_all(&mut self, framed: Vec<Framed>, durable: bool) {
+        let mut framed = framed.into_iter();
+        while let Some(next) = framed.next() {
+            framed.as_slice().get(1).inspect(|later| later.prefetch());
+            self.publish(next, durable);
+        }
+    }
+
     /// Makes a write visible and tells its caller. One that is not durable is kept until it is.
     fn publish(&mut self, framed: Framed, durable: bool) {
-        let Framed { topic, mut work, batch, header } = framed;
+        let Framed { topic, mut work, batch, header, .. } = framed;
         if !durable {
             self.keep(header, &mut work, batch);
         }

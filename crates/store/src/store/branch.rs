@@ -40,7 +40,7 @@ impl Store {
         };
         let (topic, epoch, sync) =
             (Arc::clone(&branch.topic), branch.epoch, WalSyncMode::FsyncBatch);
-        let write = Command::Write(Write { topic, epoch, sync, work });
+        let write = Command::Write(Write { topic, epoch, sync, work, answer: Default::default() });
         // Until the branch has its files, none of them may go.
         let compactor = self.compactor.lock();
         // A queue that nobody works off any more gives it back, and it goes.

@@ -11,6 +11,7 @@ use crate::topic::Topic;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::Progress;
 use danube_core::intent::Persistence;
+use danube_core::prefetch::Lines;
 use danube_core::sequence::Sequences;
 use danube_core::{Epoch, Offset, Retention, SubscriptionId, TopicId, WallMs};
 use std::collections::BTreeMap;
@@ -44,6 +45,16 @@ impl TopicLog {
     /// The topic.
     pub fn id(&self) -> TopicId {
         self.topic.id
+    }
+
+    /// What of it a write touches on the caller's thread.
+    pub fn lines_of_write(&self) -> Lines {
+        Lines::counts(&self.topic)
+    }
+
+    /// What of it a read touches first.
+    pub fn lines_of_read(&self) -> Lines {
+        Lines::of(&*self.topic)
     }
 
     /// Reads from `from` on, in order and without a gap. From below [`Bounds::start`] it reads

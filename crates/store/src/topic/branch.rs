@@ -16,7 +16,7 @@ impl TopicState {
         let index = self.index.iter().filter(|batch| batch.first < end);
         let gaps = self.gaps.iter().filter(|(first, _)| *first < end);
         // What was purged of the source is nobody's any more.
-        let purged = self.progress.get_key_value(&SubscriptionId::PURGED);
+        let purged = self.progress.get(&SubscriptionId::PURGED).cloned();
         TopicState {
             committed_end: end,
             written_end: end,
@@ -27,7 +27,7 @@ impl TopicState {
             index: index.map(|batch| batch.below(end)).collect(),
             gaps: gaps.map(|(first, until)| (*first, end.min(*until))).collect(),
             lineage: whose.branch(end),
-            progress: purged.map(|(id, tracked)| (*id, tracked.clone())).into_iter().collect(),
+            progress: purged.map(|tracked| (SubscriptionId::PURGED, tracked)).into_iter().collect(),
             ..TopicState::default()
         }
     }
@@ -42,7 +42,7 @@ impl TopicState {
         if self.lineage.is_empty() {
             (self.extents, self.gaps, self.lineage) = (shared.extents, shared.gaps, shared.lineage);
             self.sealed = shared.sealed;
-            self.progress.extend(shared.progress);
+            self.progress.extend(shared.progress.iter().map(|(id, it)| (*id, it.clone())));
         } else {
             index.retain(|batch| batch.first >= self.sealed);
         }

@@ -8,6 +8,7 @@
 
 use crate::format::batch::RecordBatch;
 use crate::topic::{CachedBatch, Topic};
+use danube_core::prefetch::Lines;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -45,11 +46,23 @@ impl TailCache {
         while self.bytes > self.bytes_max {
             let Some((topic, cost)) = self.order.pop_front() else { break };
             self.bytes -= cost;
+            self.prefetch();
             let gone: Option<CachedBatch> = topic.state.lock().cached.pop_front();
             drop(gone);
         }
         if self.order.is_empty() {
             self.order.shrink_to_fit();
         }
+    }
+
+    /// Asks for what goes next. Its topic, its place there and the batch are found one by the other, so each has its turn.
+    fn prefetch(&self) {
+        let topic = |at: usize| self.order.get(at).map(|(topic, _)| topic);
+        let oldest = |at, lines: fn(&CachedBatch) -> Lines| {
+            topic(at)?.state.lock().cached.front().map(lines)
+        };
+        let ahead =
+            [topic(6).map(Lines::shared), oldest(3, Lines::of), oldest(1, |it| it.batch.lines())];
+        ahead.into_iter().flatten().for_each(Lines::prefetch);
     }
 }

@@ -18,6 +18,7 @@ use crate::trace_context::{TRACEPARENT, TRACESTATE};
 use bytes::{BufMut, Bytes};
 use danube_core::ProducerId;
 use danube_core::name::ProducerName;
+use danube_core::prefetch::Lines;
 use danube_core::task::attribute::PREFIX;
 use prost::Message as _;
 use std::ops::Range;
@@ -97,6 +98,11 @@ impl Wrapping {
         let mut back = Vec::new();
         protobuf::put_delimited(&mut back, PRODUCER_NAME, name.as_str().as_bytes());
         Wrapping { producer_id, name: name.clone(), front, back: back.into() }
+    }
+
+    /// What it points to that each message needs.
+    pub fn lines(&self) -> Lines {
+        Lines::of(&*self.back)
     }
 
     /// Bytes that the record of a message of `len` bytes takes at most.

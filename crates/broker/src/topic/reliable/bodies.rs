@@ -14,26 +14,38 @@ const KEEP: usize = 256;
 
 /// Bodies by offset.
 #[derive(Default)]
-pub(super) struct Bodies(HashMap<Offset, Record, BuildHasherDefault<OffsetHasher>>);
+pub(super) struct Bodies {
+    /// A queue with few messages needs no table.
+    one: Option<(Offset, Record)>,
+    others: HashMap<Offset, Record, BuildHasherDefault<OffsetHasher>>,
+}
 
 impl Bodies {
     pub(super) fn get(&self, offset: Offset) -> Option<&Record> {
-        self.0.get(&offset)
+        let one = self.one.as_ref().filter(|(one, _)| *one == offset);
+        one.map(|(_, body)| body).or_else(|| self.others.get(&offset))
     }
 
-    pub(super) fn extend(&mut self, bodies: Vec<(Offset, Record)>) {
-        self.0.extend(bodies);
+    pub(super) fn extend(&mut self, mut bodies: Vec<(Offset, Record)>) {
+        if bodies.len() == 1 && self.one.is_none() && self.others.is_empty() {
+            self.one = bodies.pop();
+        }
+        self.others.extend(bodies);
     }
 
     pub(super) fn remove(&mut self, offset: Offset) {
-        self.0.remove(&offset);
-        if self.0.is_empty() && self.0.capacity() > 2 * KEEP {
-            self.0.shrink_to(KEEP);
+        self.one.take_if(|(one, _)| *one == offset);
+        if self.others.is_empty() {
+            return;
+        }
+        self.others.remove(&offset);
+        if self.others.is_empty() && self.others.capacity() > 2 * KEEP {
+            self.others.shrink_to(KEEP);
         }
     }
 
     pub(super) fn clear(&mut self) {
-        self.0 = HashMap::default();
+        *self = Bodies::default();
     }
 }
 

@@ -27,6 +27,7 @@ use crate::topic::Home;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
 use danube_core::delivery::{Event, ProgressRecord, Step};
+use danube_core::prefetch::Lines;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
 };
@@ -496,6 +497,15 @@ impl Dispatch for ReliableTopic {
     fn next_deadline(&self) -> Option<Tick> {
         let own = self.subscriptions.all().iter().filter_map(ReliableSubscription::next_deadline);
         own.chain(self.progress.next_deadline()).min()
+    }
+
+    fn lines(&self) -> Vec<Lines> {
+        let subscriptions =
+            self.subscriptions.all().iter().take(1).flat_map(ReliableSubscription::lines);
+        [self.log.lines_of_read(), Lines::shared(&self.completions.done)]
+            .into_iter()
+            .chain(subscriptions)
+            .collect()
     }
 
     fn subscription_count(&self) -> usize {

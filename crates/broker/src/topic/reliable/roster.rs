@@ -5,15 +5,15 @@
 //! Law: numbers and names find the same subscriptions.
 
 use super::subscription::ReliableSubscription;
+use danube_core::small_map::SmallMap;
 use danube_core::{SubscriptionId, SubscriptionName};
-use std::collections::BTreeMap;
 
 /// See the module documentation.
 #[derive(Default)]
 pub(super) struct Roster {
     /// In the order of their numbers.
     all: Vec<ReliableSubscription>,
-    ids: BTreeMap<SubscriptionName, SubscriptionId>,
+    ids: SmallMap<SubscriptionName, SubscriptionId>,
 }
 
 impl Roster {

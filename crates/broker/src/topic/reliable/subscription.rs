@@ -15,7 +15,6 @@ use super::bodies::Bodies;
 use super::dead_letter::Letter;
 use super::watch::Watch;
 use super::{Completion, Completions};
-use crate::FastMap;
 use crate::clock::Clock;
 use crate::metrics::SubscriptionMetrics;
 use crate::topic::{Home, Mark};
@@ -24,6 +23,8 @@ use danube_catalog::Tombstones;
 use danube_core::delivery::{
     Answer, Config, Effect, Event, Item, Note, ProgressRecord, Stats, Step, Subscription,
 };
+use danube_core::prefetch::Lines;
+use danube_core::small_map::SmallMap;
 use danube_core::{
     ConsumerId, FailurePolicy, Fault, Offset, SubscriptionId, SubscriptionName, SubscriptionType,
     Tick, WallMs,
@@ -73,7 +74,7 @@ pub(super) struct ReliableSubscription {
     /// What the window becomes when a native consumer opens its stream; `None` where somebody set
     /// the window.
     native_window: Option<u32>,
-    streams: FastMap<ConsumerId, ConsumerQueue>,
+    streams: SmallMap<ConsumerId, ConsumerQueue>,
     /// Attached consumers without a stream, and when they are given up.
     absent: BTreeMap<ConsumerId, Tick>,
     bodies: Bodies,
@@ -131,7 +132,7 @@ impl ReliableSubscription {
                 Some(_) => None,
                 None => Some(home.options.dispatch.native_window()),
             },
-            streams: FastMap::default(),
+            streams: SmallMap::default(),
             absent: BTreeMap::new(),
             bodies: Bodies::default(),
             cached: None,
@@ -310,9 +311,7 @@ impl ReliableSubscription {
 
     /// Ends all streams, because the topic stops.
     pub(super) fn end_streams(&mut self, end: &Ended) {
-        for (_, queue) in self.streams.drain() {
-            queue.end(end.clone());
-        }
+        std::mem::take(&mut self.streams).values().for_each(|queue| queue.end(end.clone()));
     }
 
     pub(super) fn fetched(&mut self, turn: &mut Turn<'_>, result: Result<ReadBatch, ReadError>) {
@@ -549,6 +548,14 @@ impl ReliableSubscription {
     /// Whether a consumer has an open stream, and how many messages it holds.
     pub(super) fn consumer(&self, consumer: ConsumerId) -> (bool, u64) {
         (self.streams.contains_key(&consumer), self.engine.held_by(consumer))
+    }
+
+    /// What a message touches.
+    pub(super) fn lines(&self) -> impl Iterator<Item = Lines> {
+        let own = [Lines::of(self), Lines::of(self.name.as_str()), self.metrics.lines()];
+        let lists = [Lines::list(&self.effects), Lines::list(&self.filled)];
+        let stream = self.streams.values().take(1).flat_map(ConsumerQueue::lines);
+        own.into_iter().chain(lists).chain(self.engine.lines()).chain(stream)
     }
 
     /// Consumers with an open stream.

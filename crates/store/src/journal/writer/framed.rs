@@ -12,6 +12,7 @@ use crate::journal::{Content, UnsyncedFrame};
 use crate::shared::Appended;
 use crate::shared::{Also, Work, Write, answer};
 use crate::topic::Topic;
+use danube_core::prefetch::{Footprint, Lines};
 use danube_core::{Epoch, Offset, TopicId, WalSyncMode};
 use std::sync::Arc;
 
@@ -21,6 +22,26 @@ pub(super) struct Framed {
     pub work: Work,
     pub batch: Batch,
     pub header: FrameHeader,
+    /// What its answer touches.
+    pub footprint: Footprint,
+}
+
+impl Framed {
+    /// Asks for what it takes to publish and answer it.
+    pub(super) fn prefetch(&self) {
+        Lines::shared(&self.topic).prefetch();
+        self.footprint.prefetch();
+        let lines = match &self.work {
+            Work::Append { batch, done, .. } => {
+                [Some(batch.lines()), done.as_deref().map(Lines::of)]
+            }
+            Work::Record { records, done, .. } => {
+                [Some(Lines::list(records)), done.as_deref().map(Lines::of)]
+            }
+            Work::Branch { .. } | Work::State { .. } => return,
+        };
+        lines.into_iter().flatten().for_each(Lines::prefetch);
+    }
 }
 
 impl Writer {
@@ -57,7 +78,7 @@ impl Writer {
 
     /// Gives `write` its offsets and its place. `async` appends are answered here.
     pub(super) fn frame(&mut self, write: Write, file: u64, start: u64) -> Framed {
-        let Write { topic, epoch, sync, mut work } = write;
+        let Write { topic, epoch, sync, mut work, answer: footprint } = write;
         let position = start + self.group.len();
         let payload_len = (frame_len(&work) - FRAME_HEADER_LEN) as u32;
         let synced_mode = sync == WalSyncMode::FsyncBatch;
@@ -104,7 +125,7 @@ impl Writer {
                 self.group.payload(header, payload, file)
             }
         };
-        Framed { topic, work, batch, header }
+        Framed { topic, work, batch, header, footprint }
     }
 }
 

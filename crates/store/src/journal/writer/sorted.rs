@@ -7,6 +7,7 @@ use crate::format::frame::FRAME_HEADER_LEN;
 use crate::journal::room::Priority;
 use crate::shared::{Command, Done, Open, Work, Write};
 use crate::topic::Topic;
+use danube_core::prefetch::Lines;
 use danube_core::{Epoch, TopicId, WalSyncMode};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -63,6 +64,7 @@ impl Sorted {
 
 /// Sorts commands, and refuses what may not be written.
 pub(super) fn sort(commands: Vec<Command>) -> Sorted {
+    commands.iter().for_each(prefetch);
     let mut sorted = Sorted { early: Vec::with_capacity(commands.len()), ..Sorted::default() };
     let mut waits_for_sync: HashSet<TopicId, foldhash::fast::RandomState> = HashSet::default();
     for command in commands {
@@ -84,6 +86,17 @@ pub(super) fn sort(commands: Vec<Command>) -> Sorted {
         }
     }
     sorted
+}
+
+/// Asks for what it takes to frame it.
+fn prefetch(command: &Command) {
+    let Command::Write(Write { topic, work, .. }) = command else { return };
+    Lines::shared(topic).prefetch();
+    match work {
+        Work::Append { batch, .. } => batch.lines().prefetch(),
+        Work::Record { payload, .. } => Lines::list(payload).prefetch(),
+        Work::Branch { .. } | Work::State { .. } => {}
+    }
 }
 
 /// Messages of `work`.
@@ -118,6 +131,8 @@ fn check_epoch(topic: &Topic, epoch: Epoch) -> Result<(), AppendError> {
         Err(AppendError::Exhausted(id))
     } else {
         state.epoch = epoch.0;
+        Lines::end(&state.index).prefetch();
+        Lines::end(&state.cached).prefetch();
         Ok(())
     }
 }

@@ -14,6 +14,7 @@ use crate::shared::queue::Refused;
 use crate::shared::{Command, Open, Shared, Work, Write, answer};
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
+use danube_core::prefetch::Footprint;
 use danube_core::sequence::Opened;
 use danube_core::{ProducerId, WalSyncMode};
 use std::sync::Arc;
@@ -176,7 +177,13 @@ impl TopicLog {
             work.refuse(error);
             return None;
         }
-        let write = Write { topic: Arc::clone(&self.topic), epoch: self.epoch, sync, work };
+        let write = Write {
+            topic: Arc::clone(&self.topic),
+            epoch: self.epoch,
+            sync,
+            work,
+            answer: Footprint::default(),
+        };
         Some((Command::Write(write), bytes))
     }
 }
@@ -207,6 +214,13 @@ pub struct Appends {
 }
 
 impl Appends {
+    /// Says what the answer to the last one touches, so that the writer asks for that while it writes.
+    pub fn answered_at(&mut self, footprint: Footprint) {
+        if let Some((Command::Write(last), _)) = self.writes.last_mut() {
+            last.answer = footprint;
+        }
+    }
+
     /// Sends them. Whoever is about to wait for anything does this first.
     pub fn send(&mut self) {
         if let Some(shared) = &self.shared

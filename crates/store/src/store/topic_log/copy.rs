@@ -80,7 +80,13 @@ impl TopicLog {
             };
             let sync = WalSyncMode::FsyncBatch;
             let topic = Arc::clone(&self.topic);
-            let write = Command::Write(Write { topic, epoch: self.epoch, sync, work });
+            let write = Command::Write(Write {
+                topic,
+                epoch: self.epoch,
+                sync,
+                work,
+                answer: Default::default(),
+            });
             // Who copies has few of these on the way. One that was left out would be a hole.
             if self.shared.commands.push_always(write).is_err() {
                 return Err(AppendError::Closed.into());

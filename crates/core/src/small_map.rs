@@ -1,0 +1,147 @@
+//! An ordered map that keeps a lone entry within itself.
+//!
+//! Most queues have one producer, one consumer and one timer. A tree takes a node of eleven entries for that, elsewhere in memory:
+//! with many queues that is most of their size, and a wait for each message.
+//!
+//! Law: it answers as a [`BTreeMap`] with the same entries would.
+
+use std::collections::BTreeMap;
+use std::ops::RangeBounds;
+
+/// See the module documentation.
+#[derive(Debug, Clone)]
+pub struct SmallMap<K, V> {
+    /// There only while `many` is empty.
+    lone: Option<(K, V)>,
+    many: BTreeMap<K, V>,
+}
+
+impl<K, V> Default for SmallMap<K, V> {
+    fn default() -> SmallMap<K, V> {
+        SmallMap { lone: None, many: BTreeMap::new() }
+    }
+}
+
+#[expect(missing_docs, reason = "each is that of a BTreeMap")]
+impl<K: Ord, V> SmallMap<K, V> {
+    pub fn len(&self) -> usize {
+        usize::from(self.lone.is_some()) + self.many.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn get(&self, key: &K) -> Option<&V> {
+        match &self.lone {
+            Some((lone, value)) => (lone == key).then_some(value),
+            None => self.many.get(key),
+        }
+    }
+
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        match &mut self.lone {
+            Some((lone, value)) => (lone == key).then_some(value),
+            None => self.many.get_mut(key),
+        }
+    }
+
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.get(key).is_some()
+    }
+
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        if self.stays_lone(&key) {
+            return self.lone.replace((key, value)).map(|(_, before)| before);
+        }
+        self.many.insert(key, value)
+    }
+
+    pub fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
+        if self.stays_lone(&key) {
+            return &mut self.lone.get_or_insert_with(|| (key, new())).1;
+        }
+        self.many.entry(key).or_insert_with(new)
+    }
+
+    /// Whether `key` would be the only one; if not, all entries are in the tree afterwards.
+    fn stays_lone(&mut self, key: &K) -> bool {
+        if let Some((other, value)) = self.lone.take_if(|(lone, _)| lone != key) {
+            self.many.insert(other, value);
+        }
+        self.many.is_empty()
+    }
+
+    pub fn remove(&mut self, key: &K) -> Option<V> {
+        let lone = self.lone.take_if(|(lone, _)| lone == key);
+        lone.map(|(_, value)| value).or_else(|| self.many.remove(key))
+    }
+
+    pub fn retain(&mut self, mut stays: impl FnMut(&K, &mut V) -> bool) {
+        self.lone.take_if(|(key, value)| !stays(key, value));
+        self.many.retain(stays);
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> + Clone {
+        self.lone.iter().map(|(key, value)| (key, value)).chain(&self.many)
+    }
+
+    pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> + Clone {
+        let lone = self.lone.as_ref().filter(|(key, _)| range.contains(key));
+        lone.map(|(key, value)| (key, value)).into_iter().chain(self.many.range(range))
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
+    }
+
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.lone.iter_mut().map(|(_, value)| value).chain(self.many.values_mut())
+    }
+}
+
+impl<K: Ord, V> Extend<(K, V)> for SmallMap<K, V> {
+    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
+        entries.into_iter().for_each(|(key, value)| drop(self.insert(key, value)));
+    }
+}
+
+impl<K: Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> SmallMap<K, V> {
+        let mut map = SmallMap::default();
+        map.extend(entries);
+        map
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn agrees_with_a_tree(steps in prop::collection::vec((0_u8..5, 0_u8..3), 0..60)) {
+            let (mut map, mut tree) = (SmallMap::default(), BTreeMap::new());
+            for (value, (step, key)) in steps.into_iter().enumerate() {
+                match step {
+                    0 => prop_assert_eq!(map.insert(key, value), tree.insert(key, value)),
+                    1 => prop_assert_eq!(map.get_or_insert_with(key, || value), tree.entry(key).or_insert(value)),
+                    2 => {
+                        map.retain(|other, _| *other > key);
+                        tree.retain(|other, _| *other > key);
+                    }
+                    _ => prop_assert_eq!(map.remove(&key), tree.remove(&key)),
+                }
+                prop_assert!(map.iter().eq(&tree) && map.values_mut().eq(tree.values_mut()));
+                prop_assert!(map.range(key..).eq(tree.range(key..)) && map.range(..key).eq(tree.range(..key)));
+                prop_assert_eq!((map.len(), map.get(&1)), (tree.len(), tree.get(&1)));
+                prop_assert_eq!(map.get_mut(&1), tree.get_mut(&1));
+            }
+        }
+    }
+}
