@@ -193,6 +193,8 @@ fn disturb(
         }
     }
     (0..3).for_each(|at| faults.set(cluster, at, Fault::None));
+    // A move that the fault has held up must end. If its owner were killed first, it would rightly wait for that disk.
+    cluster.until_nothing_moves();
     told
 }
 
