@@ -66,7 +66,7 @@ pub struct Tunnelled {
     pub body: Bytes,
 }
 
-/// A part of the log of a topic that moves. It is answered with an empty letter once it is as safe as the topic promises.
+/// A part of the log of a topic that moves. It is answered once it is as safe as the topic promises.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct LogPart {
     /// The topic's number.
@@ -75,12 +75,26 @@ pub struct LogPart {
     /// The epoch that begins with its new owner.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Whether it is the first one: what an earlier try has left is forgotten.
+    /// Whether it is the first one of an attempt, which has no frames and asks where to go on.
     #[prost(bool, tag = "3")]
     pub is_first: bool,
     /// Frames, as the log has them.
     #[prost(bytes = "bytes", tag = "4")]
     pub frames: Bytes,
+    /// The sender's incarnation in the upper half and a count in the lower, so that it grows. 0 from earlier versions.
+    #[prost(uint64, tag = "5")]
+    pub attempt: u64,
+    /// Whether it is the last one, after which the copy takes no more messages.
+    #[prost(bool, tag = "6")]
+    pub is_last: bool,
+}
+
+/// The answer to a [`LogPart`].
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct PartTaken {
+    /// The offset that follows on what the copy has. 0 from earlier versions, which begin anew with each attempt.
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
 }
 
 /// Messages that a broker has made of others: dead letters, replays of them, and what it recovers after a failover. They are

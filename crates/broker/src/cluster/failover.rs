@@ -282,7 +282,7 @@ impl Restored {
             if let Some(damage) = self.of(orphan).damage() {
                 return Err(Fault::internal(damage.to_string()));
             }
-            Ok((orphan, begin(topics, orphan.topic.id, |now| orphan.is_pending(now))?))
+            Ok((orphan, begin(topics, orphan.topic.id, 0, |now| orphan.is_pending(now))?))
         };
         together.iter().map(one).collect()
     }

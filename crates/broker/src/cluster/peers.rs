@@ -24,7 +24,7 @@ pub(crate) fn serve(topics: &Arc<Topics>) -> axum::Router {
     fn done((): ()) -> Letter {
         Letter::default()
     }
-    route(topics, TAKE, |topics, part| transfer::take(topics, part).map_ok(done).boxed())
+    route(topics, TAKE, |topics, part| transfer::take(topics, part).boxed())
         .merge(route(topics, PUBLISH, |topics, it| copies::take(topics, it).map_ok(done).boxed()))
         .merge(route(topics, LOAD, |topics, it| load::tell(topics, it).boxed()))
         .merge(route(topics, AWAY, |topics, it| away::tell(topics, it).boxed()))

@@ -5,7 +5,7 @@
 //! where (the catalog), and what a log takes over (the store).
 //!
 //! Law: an owner serves its topic until the catalog says that another one has it. Whoever fails in between leaves the topic
-//! where it was.
+//! where it was. The next attempt goes on with what has arrived, and from its begin on no part of an earlier one is taken.
 
 use super::{blocking, peers};
 use crate::clock::Clock;
@@ -16,18 +16,19 @@ use danube_catalog::Topic;
 use danube_catalog::change::{HANDOVER_LEVEL, Handover, ReleaseTopic};
 use danube_core::{Delivery, Epoch, Fault, NodeId, Offset, TopicId, TopicName};
 use danube_store::{Copied, ReadError, TopicLog};
-use danube_wire::peer::{Letter, LogPart, TAKE};
+use danube_wire::peer::{LogPart, PartTaken, TAKE};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Topics that move at a time.
 const MOVES_MAX: usize = 16;
-/// Bytes of a log that are sent at once.
-const PART_BYTES: usize = 4 << 20;
+/// Bytes of a log that are sent at once: first, and at most. They double with each part, so that some pass a slow or lossy link.
+const PART_BYTES: [usize; 2] = [LAST_BYTES, 4 << 20];
 /// A topic stops for what is left once that is less, in bytes.
 const LAST_BYTES: usize = 256 << 10;
 /// Parts that are sent while a topic is served: whoever writes faster than that is stopped for the rest.
@@ -43,8 +44,19 @@ pub(crate) struct Transfers {
     stopped: Mutex<BTreeSet<TopicId>>,
     /// Those of which something has come. Whoever forgets a log decides so under this lock, by the catalog of that moment, so
     /// that he never hits a newer copy.
-    coming: Mutex<HashMap<TopicId, TopicLog>>,
+    coming: Mutex<HashMap<TopicId, Coming>>,
     places: Semaphore,
+    attempts: AtomicU32,
+}
+
+/// The copy of a topic that is not this broker's yet.
+struct Coming {
+    log: TopicLog,
+    epoch: Epoch,
+    /// The one whose parts are taken; see [`LogPart::attempt`].
+    attempt: u64,
+    /// Whether it has nothing but whole parts of messages. Locked while a part is written.
+    may_go_on: Arc<tokio::sync::Mutex<bool>>,
 }
 
 impl Default for Transfers {
@@ -54,6 +66,7 @@ impl Default for Transfers {
             stopped: Mutex::default(),
             coming: Mutex::default(),
             places: Semaphore::new(MOVES_MAX),
+            attempts: AtomicU32::new(1),
         }
     }
 }
@@ -92,13 +105,16 @@ pub(crate) fn send(topics: &Arc<Topics>, id: TopicId) {
 
 async fn keep_sending(topics: &Arc<Topics>, id: TopicId) {
     let mut revisions = topics.meta.watch();
-    let mut pause = AGAIN[0];
+    let (mut pause, mut furthest) = (AGAIN[0], Offset(0));
     loop {
-        let Some(going) = Going::of(topics, id) else { return };
+        let Some(mut going) = Going::of(topics, id) else { return };
         let Ok(_place) = topics.transfers.places.acquire().await else { return };
         match going.send().await {
             Ok(()) => pause = AGAIN[0],
             Err(fault) => {
+                if going.next > furthest {
+                    (pause, furthest) = (AGAIN[0], going.next);
+                }
                 let Going { name, to, .. } = &going;
                 tracing::warn!(topic = %name, %to, %fault, "a topic cannot move yet; it is tried again");
                 // Somebody may call it off.
@@ -114,12 +130,16 @@ async fn keep_sending(topics: &Arc<Topics>, id: TopicId) {
     }
 }
 
-/// A topic on its way.
+/// An attempt to move a topic.
 struct Going<'a> {
     topics: &'a Arc<Topics>,
     name: TopicName,
     topic: Topic,
     to: NodeId,
+    attempt: u64,
+    /// The offset that follows on what has arrived.
+    next: Offset,
+    part_bytes: usize,
 }
 
 /// Nobody may use the topic for as long as this is there.
@@ -137,7 +157,9 @@ impl Going<'_> {
         let view = topics.meta.view();
         let (name, topic) = view.topic_by_id(id)?;
         let to = topic.moving_to.filter(|_| topic.owner == topics.meta.node())?;
-        Some(Going { topics, name: name.clone(), topic: topic.clone(), to })
+        let (name, topic) = (name.clone(), topic.clone());
+        let (next, part_bytes) = (Offset(0), PART_BYTES[0]);
+        Some(Going { topics, name, topic, to, attempt: 0, next, part_bytes })
     }
 
     /// Whether the catalog still has this very move.
@@ -146,67 +168,68 @@ impl Going<'_> {
         Going::of(self.topics, self.topic.id).is_some_and(|now| which(&now) == which(self))
     }
 
-    async fn send(&self) -> Result<(), Fault> {
-        let Going { topics, topic, to, .. } = self;
-        let keeps = topic.delivery == Delivery::Reliable;
-        let log = topics.store.topic(topic.id, topic.epoch);
-        let mut next = Offset(0);
+    async fn send(&mut self) -> Result<(), Fault> {
+        let (topics, id) = (self.topics, self.topic.id);
+        let keeps = self.topic.delivery == Delivery::Reliable;
+        let log = topics.store.topic(id, self.topic.epoch);
         if keeps {
-            topics.branch(topic.id).await?;
-            self.part(true, Vec::new()).await?;
-            next = self.rest(&log, log.bounds().start, true).await?;
+            topics.branch(id).await?;
+            let count = topics.transfers.attempts.fetch_add(1, Ordering::Relaxed);
+            self.attempt = u64::from(topics.incarnation.0) << 32 | u64::from(count);
+            self.next = self.part(LogPart { is_first: true, ..LogPart::default() }).await?;
+            self.rest(&log, true).await?;
         }
         if !self.is_pending() {
             return Ok(());
         }
-        topics.transfers.stopped.lock().insert(topic.id);
-        let stopped = Stopped(&topics.transfers, topic.id);
-        topics.assign(topic.id, *to).await;
+        topics.transfers.stopped.lock().insert(id);
+        let stopped = Stopped(&topics.transfers, id);
+        topics.assign(id, self.to).await;
         if keeps {
-            self.rest(&log, next, false).await?;
-            self.part(false, log.copy_state()).await?;
+            self.rest(&log, false).await?;
+            let frames = log.copy_state().into();
+            self.part(LogPart { frames, is_last: true, ..LogPart::default() }).await?;
         }
         self.release().await;
         drop(stopped);
-        topics.has_gone(topic.id);
+        topics.has_gone(id);
         Ok(())
     }
 
-    /// Sends what the log has from `next` on; where to go on. All of it, unless the topic `is_served`: then until little
-    /// comes while a part is sent, or whoever writes is too fast.
-    async fn rest(
-        &self,
-        log: &TopicLog,
-        mut next: Offset,
-        is_served: bool,
-    ) -> Result<Offset, Fault> {
-        let mut parts = 0;
-        while next < log.bounds().next {
-            let end = log.bounds().next;
-            let Copied { frames, next: after } = copy(log, next, PART_BYTES).await?;
+    /// Sends what has not arrived. All of it, unless the topic `is_served`: then until little comes while a part is sent, or
+    /// whoever writes is too fast.
+    async fn rest(&mut self, log: &TopicLog, is_served: bool) -> Result<(), Fault> {
+        for parts in 1.. {
+            let bounds = log.bounds();
+            let from = self.next.max(bounds.start);
+            if from >= bounds.next {
+                break;
+            }
+            let Copied { frames, next } = copy(log, from, self.part_bytes).await?;
             let len = frames.len();
             if len > 0 {
-                self.part(false, frames).await?;
+                self.part(LogPart { frames: frames.into(), ..LogPart::default() }).await?;
             }
-            (next, parts) = (after, parts + 1);
-            let little_comes = next >= end && len <= LAST_BYTES;
+            (self.next, self.part_bytes) = (next, PART_BYTES[1].min(2 * self.part_bytes));
+            let little_comes = next >= bounds.next && len <= LAST_BYTES;
             if is_served && (little_comes || parts == PARTS_MAX) {
                 break;
             }
         }
-        Ok(next)
+        Ok(())
     }
 
-    async fn part(&self, is_first: bool, frames: Vec<u8>) -> Result<(), Fault> {
-        let Going { topics, topic, to, .. } = self;
+    /// The offset that follows on what the other broker has with it.
+    async fn part(&self, part: LogPart) -> Result<Offset, Fault> {
+        let Going { topics, topic, to, attempt, .. } = self;
         let epoch = topic.epoch.0.saturating_add(1);
-        let part = LogPart { topic: topic.id.0, epoch, is_first, frames: frames.into() };
-        peers::call(topics, *to, TAKE, part).await.map(|_: Letter| ())
+        let part = LogPart { topic: topic.id.0, epoch, attempt: *attempt, ..part };
+        peers::call(topics, *to, TAKE, part).await.map(|taken: PartTaken| Offset(taken.next))
     }
 
     /// Gives the topic up. Nobody may use it before it is known whether the other broker has it.
     async fn release(&self) {
-        let Going { topics, name, topic, to } = self;
+        let Going { topics, name, topic, to, .. } = self;
         let mut revisions = topics.meta.watch();
         let handover = Handover { assigned_at: topic.assigned_at, incarnation: topics.incarnation };
         let handover = (topics.meta.view().level() >= HANDOVER_LEVEL).then_some(handover);
@@ -247,32 +270,48 @@ pub(super) fn first_needed(topics: &Topics, log: &TopicLog) -> Offset {
 }
 
 /// Takes what another broker sends of its topic.
-pub(super) async fn take(topics: &Topics, part: LogPart) -> Result<(), Fault> {
+pub(super) async fn take(topics: &Topics, part: LogPart) -> Result<PartTaken, Fault> {
     let (id, node) = (TopicId(part.topic), topics.meta.node());
+    let taken = |log: &TopicLog| PartTaken { next: log.bounds().next.0 };
     if part.is_first {
         // Who sends may have slept since the topic was his.
         topics.meta.catch_up().await?;
         let comes = |topic: &Topic| {
             topic.moving_to == Some(node) && topic.epoch.0.saturating_add(1) == part.epoch
         };
-        return begin(topics, id, comes).map(drop);
+        return begin(topics, id, part.attempt, comes).map(|log| taken(&log));
     }
-    let coming = topics.transfers.coming.lock().get(&id).cloned();
+    let coming = topics.transfers.coming.lock().get(&id).and_then(|it| {
+        let is_meant = (it.epoch.0, it.attempt) == (part.epoch, part.attempt);
+        let writing = is_meant.then(|| Arc::clone(&it.may_go_on).try_lock_owned());
+        Some((it.log.clone(), writing?.ok()?))
+    });
     let view = topics.meta.view();
     // During a failover the log that comes is the copy from the store.
     let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
-    let (Some(log), Some((_, topic))) = (coming, topic) else {
+    let (Some((log, mut may_go_on)), Some((_, topic))) = (coming, topic) else {
         return Err(Fault::retry("it has restarted, or the move was called off; begin anew"));
     };
-    paste(&log, part.frames).await?;
+    // The lock goes along, as the write outlasts a call that breaks.
+    let write = move || {
+        let written = log.take(&part.frames);
+        *may_go_on &= written.is_ok() && !part.is_last;
+        written.map(|()| taken(&log))
+    };
+    let taken = blocking(write).await?.map_err(|error| Fault::retry(error.to_string()))?;
     // The sender is about to forget the topic, and this machine may be lost right after that.
-    if topic.persistence().needs_store() { topics.shipped().await } else { Ok(()) }
+    if topic.persistence().needs_store() {
+        topics.shipped().await?;
+    }
+    Ok(taken)
 }
 
-/// The empty log of a topic that `comes` here, in the epoch that begins with this broker.
+/// The log of a topic that `comes` here, in the epoch that begins with this broker. It is empty, unless an earlier `attempt` of the
+/// same incarnation has left something to go on with: a start may cost the sender the end of its log. Attempt 0 never goes on.
 pub(super) fn begin(
     topics: &Topics,
     id: TopicId,
+    attempt: u64,
     comes: impl Fn(&Topic) -> bool,
 ) -> Result<TopicLog, Fault> {
     let mut coming = topics.transfers.coming.lock();
@@ -283,9 +322,20 @@ pub(super) fn begin(
     if view.tail(topics.meta.node(), id).is_some() {
         return Err(Fault::retry(format!("it still recovers what its disk has of `{name}`")));
     }
+    let epoch = Epoch(topic.epoch.0.saturating_add(1));
+    if let Some(earlier) = coming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {
+        let is_written = earlier.may_go_on.try_lock().ok().filter(|_| attempt > earlier.attempt);
+        let Some(may_go_on) = is_written.map(|it| *it) else {
+            return Err(Fault::retry(format!("another attempt to send `{name}` is under way")));
+        };
+        if may_go_on && earlier.attempt >> 32 == attempt >> 32 {
+            earlier.attempt = attempt;
+            return Ok(earlier.log.clone());
+        }
+    }
     topics.store.forget_topic(id);
-    let log = topics.store.topic(id, Epoch(topic.epoch.0.saturating_add(1)));
-    coming.insert(id, log.clone());
+    let (log, may_go_on) = (topics.store.topic(id, epoch), Arc::new(true.into()));
+    coming.insert(id, Coming { log: log.clone(), epoch, attempt, may_go_on });
     Ok(log)
 }
 

@@ -167,9 +167,9 @@ impl Drop for Node {
             // Both fail only when it ended by itself, which is what is wanted here.
             let _ = running.child.kill();
             let _ = running.child.wait();
-            if std::thread::panicking() {
-                eprintln!("stderr of the broker:\n{}", self.stderr());
-            }
+        }
+        if std::thread::panicking() {
+            eprintln!("stderr of the broker:\n{}", self.stderr());
         }
     }
 }

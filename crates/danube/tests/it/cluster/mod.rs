@@ -8,6 +8,8 @@ mod faults;
 mod history;
 #[cfg(target_os = "linux")]
 mod lab;
+#[cfg(target_os = "linux")]
+mod lossy;
 mod operating;
 mod tasks;
 mod upgrade;
