@@ -12,7 +12,7 @@ use danube_catalog::{Catalog, OnWaitTimeout, Storage, WriteBuffer};
 use danube_core::intent::Persistence;
 use danube_core::{Fault, NodeId};
 use danube_meta::Meta;
-use danube_store::{Bases, Cutter};
+use danube_store::{Bases, Cutter, Store};
 use danube_tier::{
     AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, LocalRetention, OwnerError,
     Place, PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, States, begin, watch,
@@ -172,11 +172,14 @@ impl Shared {
         )))
     }
 
-    /// Whether a publish of `level` is to wait for the store, though that level does not: until the log is filled, an earlier
-    /// start may have left as much unshipped as is allowed.
-    pub(crate) fn holds(&self, level: Persistence) -> bool {
+    /// Whether a publish of `level` is to wait for the store, though that level does not. Until the log is filled, an earlier
+    /// start may have left as much unshipped as is allowed; while it is backed up, this is the backpressure.
+    pub(crate) fn holds(&self, level: Persistence, log: &Store) -> bool {
+        let keeps_up = |told: &Shipped| {
+            told.safe_at.is_some() && told.backed_up_at.is_none_or(|at| log.bytes_journaled() < at)
+        };
         level == Persistence::WalShipped
-            && !matches!(&*self.state.borrow(), State::Shipping(live) if live.told.borrow().safe_at.is_some())
+            && !matches!(&*self.state.borrow(), State::Shipping(live) if keeps_up(&live.told.borrow()))
     }
 
     /// Whether its topics in shared storage may be served elsewhere, whatever its own catalog says.

@@ -152,6 +152,16 @@ impl Cutter {
         self.shared.counters.files_sealed.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// As [`Store::bytes_journaled`](crate::Store::bytes_journaled).
+    pub fn bytes_journaled(&self) -> u64 {
+        self.shared.counters.bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Bytes at which a journal file is full.
+    pub fn file_bytes_max(&self) -> u64 {
+        self.shared.tuned.file_bytes_max()
+    }
+
     /// Says that everything up to this log sequence number can be restored from elsewhere: who has waited for that
     /// is answered.
     pub fn safe(&self, end: u64) {

@@ -233,6 +233,11 @@ impl Store {
         }
     }
 
+    /// Bytes that were written to the journal since it was opened.
+    pub fn bytes_journaled(&self) -> u64 {
+        self.shared.counters.bytes.load(Relaxed)
+    }
+
     /// Takes what this log has beside its journal, for another machine.
     pub fn bases(&self) -> Bases {
         Bases(Arc::clone(&self.compactor))

@@ -36,6 +36,8 @@ const HASTE: Duration = Duration::from_millis(100);
 /// Bytes after which a restore shall begin later, and the time after which it shall in any case.
 const STATE_BYTES: u64 = 256 << 20;
 const STATE_AGE: Duration = Duration::from_hours(1);
+/// By so many bytes the tail of a log with heirs may be longer than a journal file. An heir takes about 0.4 s for each 100 MB.
+const TAIL_BYTES_OVER: u64 = 32 << 20;
 /// States that follow the last write at that pace. What is old is told by their times, so without them it would stay.
 const IDLE_STATES: u8 = 2;
 /// Pause between two looks at what is needed no more: each reads all states of the last hour.
@@ -70,6 +72,9 @@ pub struct Shipped {
     pub bytes: u64,
     /// What was written before this moment can be restored from there; `None` as long as nothing can.
     pub safe_at: Option<Instant>,
+    /// For a log with heirs, the [bytes journaled](Cutter::bytes_journaled) beyond which so much follows on the newest state
+    /// that a failover would be slow: from there on writers are to wait for the store.
+    pub backed_up_at: Option<u64>,
 }
 
 /// What is to be known beside the journal: the answer, if it is another one than before, or if it is wanted in any case.
@@ -93,8 +98,8 @@ enum Work {
 struct Next {
     id: WriteId,
     payload: PutPayload,
-    /// The frames that it has, from the first to one past the last.
-    frames: Option<(u64, u64)>,
+    /// The frames that it has, from the first to one past the last, and the bytes journaled before them.
+    frames: Option<(u64, u64, u64)>,
     /// It has the last of what was written before this moment.
     until: Option<Instant>,
 }
@@ -118,8 +123,12 @@ pub struct Shipping {
     under_way: BTreeMap<u64, UnderWay>,
     /// Tasks, so that they go on while the next object is cut.
     asked: JoinSet<Said>,
-    /// Objects that have frames, each with the first.
-    begins: VecDeque<(u64, u64)>,
+    /// Objects that have frames, each with the first, and the bytes journaled before that.
+    begins: VecDeque<(u64, u64, u64)>,
+    /// About how many of the bytes journaled are cut.
+    bytes_cut: u64,
+    /// How many came before the tail: of the newest stored state, and of the one under way.
+    tail_from: [u64; 2],
     /// Files that the store has, once that is known.
     there: Option<BTreeSet<Path>>,
     /// Whether a state of this log is there, and the object that has to be there with it. An heir that has not seen the
@@ -176,6 +185,8 @@ impl Shipping {
             under_way: BTreeMap::new(),
             asked: JoinSet::new(),
             begins: VecDeque::new(),
+            bytes_cut: 0,
+            tail_from: [0; 2],
             there: None,
             confirmed_by: None,
             is_confirming: false,
@@ -200,7 +211,8 @@ impl Shipping {
         Shipping { states_every: bytes, ..self }
     }
 
-    /// Has a restore begin later as soon as a journal file is sealed: a failover copies all that came since.
+    /// Has a restore begin later as soon as a journal file is sealed, and says when that [lags](Shipped::backed_up_at): a
+    /// failover copies all that came since.
     #[must_use]
     pub fn with_a_state_for_each_file(self) -> Shipping {
         Shipping { sealed: Some(0), ..self }
@@ -245,6 +257,7 @@ impl Shipping {
         cutter.when_wanted(move || ring.notify_one());
         let (mut is_due, mut is_wanted, mut last) = (true, false, Instant::now());
         let mut busy_until = last;
+        self.bytes_cut = cutter.bytes_journaled();
         let mut work: Option<BoxFuture<'static, Result<Work, ShipError>>> = None;
         loop {
             // At once where nothing is under way; else what comes meanwhile goes together.
@@ -264,6 +277,11 @@ impl Shipping {
                 && let Some(next) = self.next.pop_front()
             {
                 self.begin(next);
+            }
+            let tail_max = cutter.file_bytes_max().saturating_add(TAIL_BYTES_OVER);
+            let backed_up_at = self.sealed.map(|_| self.tail_from[0].saturating_add(tail_max));
+            if std::mem::replace(&mut self.shipped.backed_up_at, backed_up_at) != backed_up_at {
+                self.say();
             }
             let sealed = self.sealed.map(|_| cutter.files_sealed());
             if work.is_none() && (self.is_state_due() || sealed != self.sealed) {
@@ -312,6 +330,7 @@ impl Shipping {
     async fn cut(&mut self, mut cutter: Cutter) -> Result<(Cutter, usize), ShipError> {
         let (number, id, now) = (self.shipper.next(), random(), Instant::now());
         let (confirms, beside) = (self.is_confirming, Arc::clone(&self.beside));
+        let (before, journaled) = (self.bytes_cut, cutter.bytes_journaled());
         let cut = tokio::task::spawn_blocking(move || {
             let cut = cutter.next(number, id.0, OBJECT_LEN);
             // After the cut, and before it in the store: what it speaks of is known there.
@@ -337,7 +356,11 @@ impl Shipping {
         self.costs.add(&shares);
         let len = bytes.len();
         let until = (len < OBJECT_LEN).then_some(now);
-        self.next.push_back(Next { id, payload: bytes.into(), frames: Some((begin, end)), until });
+        // What an earlier start has journaled is cut as well, and not counted.
+        self.bytes_cut =
+            if len < OBJECT_LEN { journaled } else { journaled.min(before + len as u64) };
+        let frames = Some((begin, end, before));
+        self.next.push_back(Next { id, payload: bytes.into(), frames, until });
         Ok((cutter, len))
     }
 
@@ -370,10 +393,10 @@ impl Shipping {
     fn begin(&mut self, Next { id, payload, frames, until }: Next) {
         let number = self.shipper.next();
         self.since.0 += payload.content_length() as u64;
-        if let Some((begin, _)) = frames {
-            self.begins.push_back((number, begin));
+        if let Some((begin, _, bytes)) = frames {
+            self.begins.push_back((number, begin, bytes));
         }
-        let end = frames.map(|(_, end)| end);
+        let end = frames.map(|(_, end, _)| end);
         self.under_way.insert(number, UnderWay { payload, end, until });
         let ask = self.shipper.ship(id);
         self.ask(ask, Duration::ZERO);
@@ -443,11 +466,12 @@ impl Shipping {
     fn go_on(&mut self, done: Work) -> Option<BoxFuture<'static, Result<Work, ShipError>>> {
         match done {
             Work::Taken(base, beside) => {
-                while self.begins.get(1).is_some_and(|(_, begin)| *begin <= base.lsn) {
+                while self.begins.get(1).is_some_and(|(_, begin, _)| *begin <= base.lsn) {
                     self.begins.pop_front();
                 }
                 let next = self.shipper.next();
-                let from = self.begins.front().map_or(next, |(number, _)| *number);
+                let (from, _, bytes) = *self.begins.front().unwrap_or(&(next, 0, self.bytes_cut));
+                self.tail_from[1] = bytes;
                 self.idle_states =
                     if self.since.0 == 0 { self.idle_states.saturating_add(1) } else { 0 };
                 self.since = (0, Some(Instant::now()));
@@ -469,6 +493,7 @@ impl Shipping {
                 }))
             }
             Work::Stored(Stored { there, bytes, lsn, files }) => {
+                self.tail_from[0] = self.tail_from[1];
                 self.files.send_replace(files);
                 self.there = Some(there);
                 self.state_awaited.take().map(|asker| asker.send(()));

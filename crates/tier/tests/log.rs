@@ -212,18 +212,19 @@ async fn where_nothing_was_shipped_nothing_is_restored() {
     assert!(matches!(none, Err(RestoreError::Nothing(place)) if place == at));
 }
 
-/// A store that adds nothing to a log while it is closed, and counts who waits.
+/// A store that adds nothing below a prefix while it is closed, and counts who waits.
 #[derive(Debug)]
 struct Gated {
     store: InMemory,
+    prefix: &'static str,
     is_open: watch::Sender<bool>,
     waiting: watch::Sender<usize>,
 }
 
 impl Gated {
-    fn open() -> Arc<Gated> {
+    fn open(prefix: &'static str) -> Arc<Gated> {
         let (is_open, waiting) = (watch::Sender::new(true), watch::Sender::new(0));
-        Arc::new(Gated { store: InMemory::new(), is_open, waiting })
+        Arc::new(Gated { store: InMemory::new(), prefix, is_open, waiting })
     }
 }
 
@@ -236,7 +237,7 @@ impl std::fmt::Display for Gated {
 #[async_trait]
 impl ObjectStore for Gated {
     async fn put_opts(&self, at: &Name, bytes: PutPayload, how: PutOptions) -> Answer<PutResult> {
-        if !*self.is_open.borrow() && at.as_ref().starts_with("log/") {
+        if !*self.is_open.borrow() && at.as_ref().starts_with(self.prefix) {
             self.waiting.send_modify(|waiting| *waiting += 1);
             self.is_open.subscribe().wait_for(|open| *open).await.expect("it is there");
         }
@@ -278,7 +279,7 @@ impl ObjectStore for Gated {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_journal_that_could_not_wait_for_the_store_is_restored_as_well() {
     let (here, there) = (dir(), dir());
-    let gated = Gated::open();
+    let gated = Gated::open("log/");
     let store: danube_tier::Store = Arc::clone(&gated) as _;
     let log = open_holding(here.path(), 1, 2);
     let topic = log.topic(TopicId(1), Epoch(1));
@@ -313,6 +314,32 @@ async fn a_journal_that_could_not_wait_for_the_store_is_restored_as_well() {
     assert!(texts(&new.topic(TopicId(1), Epoch(2))).await == all);
     let states = store.list(Some(&Name::from("state"))).count().await;
     assert!(states > 1, "what was never cut is in a state");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_with_heirs_is_backed_up_while_its_states_lag_behind_its_objects() {
+    let (here, gated) = (dir(), Gated::open("state/"));
+    let store: danube_tier::Store = Arc::clone(&gated) as _;
+    let log = open(here.path(), 1);
+    let topic = log.topic(TopicId(1), Epoch(1));
+    let run = begin(&store, "gated", here.path(), 1).await.expect("there is no other");
+    let (tell, mut told) = watch::channel(Shipped::default());
+    let shipping = Shipping::new(store, run, Arc::new(|_| Some(Vec::new())), tell);
+    tokio::spawn(shipping.with_a_state_for_each_file().run(log.cutter(), log.bases()));
+    publish(&topic, "first".to_owned()).await;
+    arrived(&mut told, 1).await;
+    gated.is_open.send_replace(false);
+    let is_backed_up = |it: &Shipped| it.backed_up_at.is_some_and(|at| log.bytes_journaled() >= at);
+    for (mebibytes, end, expected) in [(30, 31, false), (4, 35, true)] {
+        for _ in 0..mebibytes {
+            publish(&topic, "x".repeat(1 << 20)).await;
+        }
+        arrived(&mut told, end).await;
+        assert_eq!(is_backed_up(&told.borrow()), expected, "with {end} messages");
+    }
+    gated.is_open.send_replace(true);
+    let relieved = tokio::time::timeout(PATIENCE, told.wait_for(|it| !is_backed_up(it))).await;
+    assert!(matches!(relieved, Ok(Ok(_))), "the states catch up");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -419,7 +446,7 @@ async fn the_last_file_of_an_idle_log_leaves_the_disk_once_it_is_closed_and_old(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_is_lost_while_it_ships_its_journal_anew_takes_nothing_along() {
-    let (here, there, gated) = (dir(), dir(), Gated::open());
+    let (here, there, gated) = (dir(), dir(), Gated::open("log/"));
     let store: danube_tier::Store = Arc::clone(&gated) as _;
     let log = open(here.path(), 1);
     let topic = log.topic(TopicId(1), Epoch(1));

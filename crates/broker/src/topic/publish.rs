@@ -207,7 +207,7 @@ impl TopicHandle {
         }
         let PublishBatch { batch, arrived, permit, done, footprint, .. } = batch;
         let (count, bytes) = (batch.len(), batch.byte_len());
-        let is_held = shared.home.storage.holds(level);
+        let is_held = shared.home.storage.holds(level, &shared.home.store);
         log.append_batch(batch, shared.topic.wal_sync_mode(), appends, move |result| {
             if result.is_ok() {
                 let latency = shared.home.clock.elapsed().saturating_sub(arrived);
