@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::link::Link;
 use crate::schema;
 use danube_wire::connect::Channel;
-use danube_wire::peer::BROKERS;
+use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryFutureExt};
@@ -39,6 +39,8 @@ pub(crate) struct Cluster {
     pub(crate) options: Options,
     /// The other brokers of its cluster, as the last lookup named them.
     others: Mutex<Vec<String>>,
+    /// The only broker, if the last lookup said so. It becomes one of several only by a restart, which ends its sessions.
+    alone: Mutex<Option<Route>>,
     channels: Mutex<HashMap<String, Channel>>,
     links: Mutex<HashMap<Route, Arc<Link>>>,
     pub(crate) schemas: schema::Known,
@@ -73,8 +75,8 @@ fn is_no_answer(status: &Status) -> bool {
 
 impl Cluster {
     pub(crate) fn new(url: String, options: Options) -> Cluster {
-        let (others, channels, links) = Default::default();
-        Cluster { url, options, others, channels, links, schemas: schema::Known::default() }
+        let (others, alone, channels, links) = Default::default();
+        Cluster { url, options, others, alone, channels, links, schemas: schema::Known::default() }
     }
 
     /// The service address.
@@ -123,21 +125,28 @@ impl Cluster {
 
     /// The broker that serves `topic`, or else the first one that answers; any broker finds the topics of a pattern.
     pub(crate) async fn route(&self, topic: &str) -> Result<Route, Error> {
+        let is_in_session =
+            |route: &Route| self.links.lock().get(route).is_some_and(|link| !link.is_ended());
+        let alone = self.alone.lock().clone();
+        if let Some(route) = alone.filter(is_in_session) {
+            return Ok(route);
+        }
         let ask = |mut discovery: DiscoveryClient| async move {
-            discovery.topic_lookup(lookup(topic)).await
+            let answer = discovery.topic_lookup(lookup(topic)).await?;
+            let is_alone = answer.metadata().contains_key(ALONE);
+            Ok(answer.map(|found| (found, is_alone)))
         };
-        Ok(match self.ask_any(ask).await? {
-            (_, Ok(found))
+        let (route, is_alone) = match self.ask_any(ask).await? {
+            (_, Ok((found, is_alone)))
                 if !found.connect_url.is_empty() && found.response_type() != LookupType::Failed =>
             {
-                Route {
-                    connect_url: found.connect_url,
-                    broker_url: found.broker_url,
-                    proxied: found.proxy,
-                }
+                let proto::TopicLookupResponse { connect_url, broker_url, proxy, .. } = found;
+                (Route { connect_url, broker_url, proxied: proxy }, is_alone)
             }
-            (url, _) => Route::direct(&url),
-        })
+            (url, _) => (Route::direct(&url), false),
+        };
+        *self.alone.lock() = is_alone.then(|| route.clone());
+        Ok(route)
     }
 
     /// What the first broker says that answers, with its address. The service address is asked first; each of the others once
@@ -179,6 +188,11 @@ impl Cluster {
             let others = urls.split(',').filter(|url| *url != self.url);
             *self.others.lock() = others.map(str::to_owned).collect();
         }
+    }
+
+    /// Its broker may have restarted.
+    pub(crate) fn session_ended(&self) {
+        *self.alone.lock() = None;
     }
 
     /// The session with the broker of `route`, begun when there is none.

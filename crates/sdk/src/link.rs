@@ -26,6 +26,9 @@ use tokio::time::{Sleep, sleep_until};
 /// Largest frame that is taken, in bytes: a message may be large, and many producers answered at once.
 const FRAME_LEN_MAX: usize = 64 * 1024 * 1024;
 
+/// How long a session stays after the last one has closed: who opens one producer after the other begins no session for each.
+const UNUSED_MAX: Duration = Duration::from_secs(1);
+
 /// What has a number in a session.
 pub(crate) type ByNumber<T> = HashMap<u32, T, foldhash::fast::RandomState>;
 
@@ -50,6 +53,8 @@ struct State {
     /// Consumers whose acks wait for others until then; each at most once.
     lingering: BinaryHeap<Reverse<(Instant, u32)>>,
     outbox: Option<Waker>,
+    /// When it ends, unless somebody joins before.
+    unused_until: Option<Instant>,
     is_ended: bool,
     last_answer: Instant,
 }
@@ -63,11 +68,20 @@ enum Speaker {
 
 impl State {
     fn number(&mut self) -> Option<u32> {
-        self.last_number += 1;
+        (self.last_number, self.unused_until) = (self.last_number + 1, None);
         (!self.is_ended).then_some(self.last_number)
     }
 
-    /// Without anybody the session has no use.
+    /// Without anybody it stays for a moment.
+    fn wait_if_unused(&mut self) -> Option<Waker> {
+        if !self.lanes.is_empty() || !self.members.is_empty() {
+            return None;
+        }
+        self.unused_until = Some(Instant::now() + UNUSED_MAX);
+        self.outbox.take()
+    }
+
+    /// After trouble, whoever comes next begins another session.
     fn end_if_unused(&mut self) -> Option<Waker> {
         if !self.lanes.is_empty() || !self.members.is_empty() {
             return None;
@@ -95,6 +109,7 @@ impl Link {
             ready: VecDeque::new(),
             lingering: BinaryHeap::new(),
             outbox: None,
+            unused_until: None,
             is_ended: false,
             last_answer: Instant::now(),
         };
@@ -196,6 +211,7 @@ impl Link {
                 Trouble::Passing { why: Error::Unreachable { url, why }, after: Duration::ZERO }
             }
         };
+        cluster.session_ended();
         self.end(&trouble);
     }
 
@@ -246,11 +262,13 @@ impl Link {
             if let Some(lane) = self.lane(number)
                 && lane.refused(refusal)
             {
-                self.forget_producer(number);
+                self.change(|state| (state.lanes.remove(&number), state.end_if_unused()));
             }
         }
         for closed in rest.producers_closed {
-            if let Some(lane) = self.forget_producer(closed.producer) {
+            let number = closed.producer;
+            let lane = self.change(|state| (state.lanes.remove(&number), state.wait_if_unused()));
+            if let Some(lane) = lane {
                 lane.closed();
             }
         }
@@ -301,17 +319,13 @@ impl Link {
         answers.into_iter().filter_map(found).collect()
     }
 
-    fn forget_producer(&self, number: u32) -> Option<Arc<Lane>> {
-        self.change(|state| (state.lanes.remove(&number), state.end_if_unused()))
-    }
-
     fn forget_consumer(&self, number: u32) -> Option<Arc<Member>> {
         self.change(|state| {
             let member = state.members.remove(&number);
             if let Some(member) = &member {
                 member.queues().iter().for_each(|queue| drop(state.queues.remove(queue)));
             }
-            (member, state.end_if_unused())
+            (member, state.wait_if_unused())
         })
     }
 }
@@ -319,7 +333,7 @@ impl Link {
 /// The frames of a link, gathered when they are asked for.
 struct Outbox {
     link: Arc<Link>,
-    /// Ends when the first of what lingers may linger no more.
+    /// Ends when the first of what lingers may linger no more, or the session.
     lingering: Option<Pin<Box<Sleep>>>,
 }
 
@@ -345,6 +359,7 @@ impl Outbox {
         if !is_empty {
             return Next::Send;
         }
+        state.is_ended |= state.unused_until.is_some_and(|until| until <= Instant::now());
         if state.is_ended {
             return Next::End;
         }
@@ -360,7 +375,7 @@ impl Outbox {
                 .map_or(Next::Wait(Some(until)), |member| Next::Gather(Speaker::Consumer(member)));
         }
         state.outbox = Some(context.waker().clone());
-        Next::Wait(None)
+        Next::Wait(state.unused_until)
     }
 }
 

@@ -27,6 +27,9 @@ pub const LETTER_LEN_MAX: usize = 64 << 20;
 /// Names, beside the answer to a lookup, where the brokers of the cluster are, with commas between them.
 pub const BROKERS: &str = "x-danube-brokers";
 
+/// Says, beside the answer to a lookup, that the broker is in no cluster: a session with it takes every topic.
+pub const ALONE: &str = "x-danube-alone";
+
 /// The address of the client whose call was handed on.
 pub const CLIENT_ADDRESS: &str = "x-danube-client-address";
 /// A number that tells the connection of that client from others.

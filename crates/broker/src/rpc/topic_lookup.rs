@@ -6,11 +6,12 @@ use crate::context::Context;
 use crate::guard::Caller;
 use crate::peer::Peer;
 use danube_core::{Fault, TopicName};
-use danube_wire::peer::BROKERS;
+use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::topic_lookup_response::LookupType;
 use std::sync::Arc;
 use tonic::Response;
+use tonic::metadata::MetadataValue;
 
 /// Brokers that an answer names.
 const NAMED_MAX: usize = 8;
@@ -68,6 +69,8 @@ pub(super) fn with_brokers<T>(context: &Context, mut answer: Response<T>) -> Res
         view.brokers().take(NAMED_MAX).map(|(_, it)| it.at.connect_url()).collect();
     if let (false, Ok(urls)) = (urls.is_empty(), urls.join(",").parse()) {
         answer.metadata_mut().insert(BROKERS, urls);
+    } else if context.brokers.is_none() {
+        answer.metadata_mut().insert(ALONE, MetadataValue::from_static("1"));
     }
     answer
 }

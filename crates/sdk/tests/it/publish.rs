@@ -4,6 +4,7 @@ use crate::server::{Server, Session, comes, messages, opened, payloads};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer};
 use danube_wire::proto::stream as proto;
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 #[tokio::test]
@@ -147,9 +148,29 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
 
     drop(second);
     assert_eq!(stream.close().await, other.producer);
-    // Nobody is left.
+    // Nobody is left, and nobody comes.
     stream.end().await;
     drop(client);
+}
+
+#[tokio::test]
+async fn a_broker_that_is_alone_is_looked_up_once_for_each_session() {
+    let mut server = Server::start().await;
+    server.topology.is_alone.store(true, Ordering::Relaxed);
+    let client = server.client();
+    let opening = tokio::spawn(async move {
+        let first = client.producer("/default/a").open().await?;
+        Ok::<_, Error>((first, client.producer("/default/b").open().await?))
+    });
+    let mut stream = server.session().await;
+    stream.open(0).await;
+    stream.open(0).await;
+    let both = comes("both", opening).await.expect("no panic").expect("opened");
+    assert_eq!(server.topology.lookups.load(Ordering::Relaxed), 1);
+    drop(stream);
+    server.session().await.open(0).await;
+    assert!(server.topology.lookups.load(Ordering::Relaxed) > 1, "it may be one of many now");
+    drop(both);
 }
 
 #[tokio::test]

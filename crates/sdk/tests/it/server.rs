@@ -14,7 +14,7 @@ use prost::Message as _;
 use proto::schemas_server::{Schemas, SchemasServer};
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -55,6 +55,9 @@ pub struct Topology {
     pub token: Arc<Mutex<String>>,
     /// Where topics are, if not here.
     pub elsewhere: Arc<Mutex<HashMap<String, String>>>,
+    /// Whether it says that it is in no cluster, and how often it was asked.
+    pub is_alone: Arc<AtomicBool>,
+    pub lookups: Arc<AtomicU32>,
     /// Topics with partitions.
     pub partitions: Arc<Mutex<HashMap<String, Vec<String>>>>,
     /// What the schema registry was asked for.
@@ -199,12 +202,17 @@ impl Discovery for Lookup {
         let topic = request.into_inner().topic;
         let elsewhere = self.topology.elsewhere.lock().expect("no panic").get(&topic).cloned();
         let url = elsewhere.unwrap_or_else(|| self.url.clone());
-        Ok(Response::new(compatible::TopicLookupResponse {
+        let mut answer = Response::new(compatible::TopicLookupResponse {
             response_type: compatible::topic_lookup_response::LookupType::Connect.into(),
             connect_url: url.clone(),
             broker_url: url,
             ..Default::default()
-        }))
+        });
+        self.topology.lookups.fetch_add(1, Ordering::Relaxed);
+        if self.topology.is_alone.load(Ordering::Relaxed) {
+            answer.metadata_mut().insert(danube_wire::peer::ALONE, 1.into());
+        }
+        Ok(answer)
     }
 
     async fn topic_partitions(
