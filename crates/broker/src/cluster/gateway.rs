@@ -72,8 +72,8 @@ pub(crate) struct Brokers {
     pub(crate) is_stalled: watch::Sender<bool>,
 }
 
-/// Brokers that do not answer for their topics, so that whoever was asked does.
-#[derive(Debug, Clone, Default)]
+/// Brokers that do not answer for their topics, so that whoever was asked does. Only his own call has this.
+#[derive(Debug, Clone)]
 pub(crate) struct AnswersFor(pub(crate) Arc<[NodeId]>);
 
 /// Where a topic is served.

@@ -28,7 +28,7 @@ pub(crate) struct Caller {
     who: Option<TokenOf>,
     name: Option<String>,
     /// Brokers whose topics this one tells of, because they do not.
-    pub(crate) answers_for: AnswersFor,
+    pub(crate) answers_for: Option<AnswersFor>,
     /// Whether they go to the broker that serves a topic, when they are told where it is.
     pub(crate) is_native: bool,
     /// Nobody, where no connection was needed.
@@ -46,7 +46,7 @@ impl Caller {
             None => said.and_then(cleaned),
         };
         let is_native = request.metadata().contains_key(NATIVE_HEADER);
-        let answers_for = request.extensions().get().cloned().unwrap_or_default();
+        let answers_for = request.extensions().get().cloned();
         let peer: Option<Peer> = request.extensions().get().cloned();
         let told =
             request.metadata().get(CLIENT_CONNECTION).and_then(|it| it.to_str().ok()?.parse().ok());

@@ -48,7 +48,7 @@ pub(super) async fn call(
     }
     let (view, mut answer) = (context.meta.view(), ListTasksResponse::default());
     let root = request.root.parse::<TaskId>().ok();
-    let silent = caller.answers_for.0.iter();
+    let silent = caller.answers_for.iter().flat_map(|it| it.0.iter());
     answer
         .gaps
         .extend(silent.map(|broker| format!("broker {broker} does not answer for its topics")));

@@ -25,15 +25,17 @@ pub(in crate::admin) async fn call(
     };
     let view = context.meta.view();
     let is_there = |of: &NamespaceName| namespace.as_ref().is_none_or(|wanted| wanted == of);
+    let is_told = |topic| merge::is_told_here(context, &caller, topic);
     let mut topics = view.topics().filter(|(name, topic)| {
         name.as_str() > request.after.as_str()
             && broker.is_none_or(|broker| topic.owner == broker)
-            && merge::is_told_here(context, &caller, topic)
+            && (caller.answers_for.is_some() || is_told(topic))
             && is_there(&name.namespace())
             && caller.sees(context, &view, name)
     });
     let page = topics.by_ref().take(PAGE_MAX).map(|(name, topic)| {
-        let vital = Part::look(context, &view, name, topic).vital;
+        let vital = is_told(topic).then(|| Part::look(context, &view, name, topic).vital);
+        let vital = vital.unwrap_or_default();
         ListedTopic {
             name: name.to_string(),
             broker_id: topic.owner.to_string(),

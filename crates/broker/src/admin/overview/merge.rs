@@ -7,7 +7,8 @@ use crate::context::Context;
 use crate::guard::Caller;
 use danube_catalog::Topic;
 use danube_wire::proto::control::{
-    Figures, ListTopicsRequest, ListTopicsResponse, OverviewRequest, OverviewResponse, TopicFigures,
+    Figures, ListTopicsRequest, ListTopicsResponse, ListedTopic, OverviewRequest, OverviewResponse,
+    TopicFigures,
 };
 use std::collections::BTreeMap;
 
@@ -21,13 +22,14 @@ pub(super) fn is_told_here(context: &Context, caller: &Caller, topic: &Topic) ->
     let owner = topic.owner;
     context.brokers.is_none()
         || owner == context.meta.node()
-        || caller.answers_for.0.contains(&owner)
+        || caller.answers_for.as_ref().is_some_and(|it| it.0.contains(&owner))
 }
 
 /// Each broker is asked for the same page.
 pub(in crate::admin) fn as_it_is(_: &mut ListTopicsRequest) {}
 
-/// A page of topics: up to where everybody has told all that there are.
+/// A page of topics: up to where everybody has told all that there are. The first answer names every topic and its owner, as
+/// around a move two brokers may each take it for the other's, or for their own; figures are those of that owner.
 pub(in crate::admin) fn topics(
     _: &ListTopicsRequest,
     answers: Vec<ListTopicsResponse>,
@@ -36,9 +38,14 @@ pub(in crate::admin) fn topics(
     let end =
         cut_off.filter_map(|answer| answer.topics.last()).map(|topic| topic.name.clone()).min();
     let has_more = end.is_some();
-    let mut topics: Vec<_> = answers.into_iter().flat_map(|answer| answer.topics).collect();
-    topics.retain(|topic| end.as_ref().is_none_or(|end| topic.name <= *end));
-    topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let mut rows: BTreeMap<String, ListedTopic> = BTreeMap::new();
+    for row in answers.into_iter().flat_map(|answer| answer.topics) {
+        let is_on_page = end.as_ref().is_none_or(|end| row.name <= *end);
+        if is_on_page && rows.get(&row.name).is_none_or(|first| first.broker_id == row.broker_id) {
+            rows.insert(row.name.clone(), row);
+        }
+    }
+    let topics = rows.into_values().collect();
     ListTopicsResponse { topics, has_more }
 }
 
@@ -127,7 +134,6 @@ fn sum(one: Option<Figures>, other: Option<Figures>) -> Figures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use danube_wire::proto::control::ListedTopic;
 
     #[test]
     fn a_page_ends_where_the_first_broker_has_told_no_more() {
@@ -142,6 +148,21 @@ mod tests {
         let page = topics(&ListTopicsRequest::default(), both);
         let names: Vec<_> = page.topics.iter().map(|topic| &*topic.name).collect();
         assert_eq!((names, page.has_more), (vec!["a", "b", "c", "d"], true));
+    }
+
+    #[test]
+    fn a_topic_that_moves_is_listed_once_with_the_figures_of_its_owner() {
+        let answer = |rows: &[(&str, &str, u64)]| {
+            let row = |(name, broker, backlog): &(&str, &str, u64)| {
+                let (name, broker_id) = ((*name).to_owned(), (*broker).to_owned());
+                ListedTopic { name, broker_id, backlog: *backlog, ..ListedTopic::default() }
+            };
+            ListTopicsResponse { topics: rows.iter().map(row).collect(), has_more: false }
+        };
+        let asked = answer(&[("came", "1", 3), ("stays", "2", 0), ("went", "2", 0)]);
+        let behind = answer(&[("came", "2", 9), ("stays", "2", 5)]);
+        let expected = answer(&[("came", "1", 3), ("stays", "2", 5), ("went", "2", 0)]);
+        assert_eq!(topics(&ListTopicsRequest::default(), vec![asked, behind]), expected);
     }
 
     #[test]
