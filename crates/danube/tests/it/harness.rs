@@ -164,6 +164,9 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(mut running) = self.running.take() {
+            if let (Ok(Some(status)), true) = (running.child.try_wait(), std::thread::panicking()) {
+                eprintln!("the broker has ended, and not by this test: {status}");
+            }
             // Both fail only when it ended by itself, which is what is wanted here.
             let _ = running.child.kill();
             let _ = running.child.wait();
