@@ -6,6 +6,10 @@
 //!
 //! Law: an answer reaches whom it names, or nobody.
 
+mod pace;
+
+pub(crate) use pace::Haste;
+
 use crate::cluster::{Cluster, Route};
 use crate::consumer::{Member, Queue};
 use crate::error::{Error, Trouble};
@@ -13,6 +17,7 @@ use crate::producer::{Budget, Lane};
 use danube_core::prefetch::Lines;
 use danube_wire::stream::{self, BrokerFrame, ClientFrame};
 use futures::Stream;
+use pace::Pace;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
@@ -50,6 +55,7 @@ struct State {
     last_number: u32,
     /// Those that have something to send; each at most once.
     ready: VecDeque<Speaker>,
+    pace: Pace,
     /// Consumers whose acks wait for others until then; each at most once.
     lingering: BinaryHeap<Reverse<(Instant, u32)>>,
     outbox: Option<Waker>,
@@ -61,12 +67,17 @@ struct State {
 
 /// Who has something to send.
 #[derive(Debug)]
-enum Speaker {
+pub(crate) enum Speaker {
     Producer(Arc<Lane>),
     Consumer(Arc<Member>),
 }
 
 impl State {
+    /// The sending half, if it waits and has a frame to send.
+    fn wake_if_due(&mut self) -> Option<Waker> {
+        self.outbox.take_if(|_| self.pace.is_due(self.ready.len()))
+    }
+
     fn number(&mut self) -> Option<u32> {
         (self.last_number, self.unused_until) = (self.last_number + 1, None);
         (!self.is_ended).then_some(self.last_number)
@@ -107,6 +118,7 @@ impl Link {
             queues: ByNumber::default(),
             last_number: 0,
             ready: VecDeque::new(),
+            pace: Pace::default(),
             lingering: BinaryHeap::new(),
             outbox: None,
             unused_until: None,
@@ -148,21 +160,14 @@ impl Link {
         Some(member)
     }
 
-    /// A producer has something to send.
-    pub(crate) fn mark_producer(&self, lane: &Arc<Lane>) {
-        self.mark(Speaker::Producer(Arc::clone(lane)));
-    }
-
-    /// A consumer has something to send.
-    pub(crate) fn mark_consumer(&self, member: &Arc<Member>) {
-        self.mark(Speaker::Consumer(Arc::clone(member)));
-    }
-
-    fn mark(&self, speaker: Speaker) {
-        self.change(|state| {
-            state.ready.push_back(speaker);
-            ((), state.outbox.take())
-        });
+    /// Somebody has something to send; `None` is one that has said so before, with less haste. Answers whom to wake once the
+    /// caller holds no lock.
+    #[must_use]
+    pub(crate) fn mark(&self, speaker: Option<Speaker>, haste: Haste) -> Option<Waker> {
+        let mut state = self.state.lock();
+        state.ready.extend(speaker);
+        state.pace.asked(haste);
+        state.wake_if_due()
     }
 
     /// A consumer has something to send at `until`, or together with something else.
@@ -220,7 +225,7 @@ impl Link {
         let mut channel = cluster.channel(url).await?;
         let doing = format!("a session with the broker at `{url}`");
         let failed = |status| Error::from_status(url, &doing, &status);
-        let outbox = Outbox { link: Arc::clone(self), lingering: None };
+        let outbox = Outbox::new(self);
         let session = stream::open(&mut channel, self.route.request(outbox), FRAME_LEN_MAX);
         let mut frames = cluster.options.call(session).await.map_err(failed)?;
         tracing::debug!(broker = url, "session is open");
@@ -243,14 +248,13 @@ impl Link {
     }
 
     fn take(&self, frame: BrokerFrame) {
-        self.state.lock().last_answer = Instant::now();
-        let BrokerFrame { deliveries, rest } = frame;
+        let (BrokerFrame { deliveries, rest }, now) = (frame, Instant::now());
+        let answers = rest.acks.len() + rest.refusals.len() + rest.settled.len();
         for opened in rest.producers_opened {
             if let Some(lane) = self.lane(opened.producer) {
                 lane.opened(&opened, &self.route.broker_url);
             }
         }
-        let now = Instant::now();
         let acks = self.find(rest.acks, |state, ack| state.lanes.get(&ack.producer));
         acks.iter().for_each(|(lane, _)| lane.prefetch());
         acks.iter().for_each(|(lane, _)| lane.prefetch_oldest());
@@ -296,6 +300,12 @@ impl Link {
                 member.closed();
             }
         }
+        // Last, so that those who were answered have had the time to say more.
+        self.change(|state| {
+            state.last_answer = now;
+            state.pace.answered(answers);
+            ((), state.wake_if_due())
+        });
     }
 
     fn lane(&self, number: u32) -> Option<Arc<Lane>> {
@@ -333,49 +343,74 @@ impl Link {
 /// The frames of a link, gathered when they are asked for.
 struct Outbox {
     link: Arc<Link>,
-    /// Ends when the first of what lingers may linger no more, or the session.
-    lingering: Option<Pin<Box<Sleep>>>,
+    /// Those whose turn has come. They are taken together, so that the application does not wait for the link's lock.
+    speakers: VecDeque<Speaker>,
+    /// Ends when the first of what waits may wait no more, or the session.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 /// What there is to do for the sending half.
 enum Next {
-    Gather(Speaker),
-    Send,
+    Gather,
     Wait(Option<Instant>),
     End,
 }
 
 impl Outbox {
-    fn next(&self, is_empty: bool, context: &Context<'_>) -> Next {
+    fn new(link: &Arc<Link>) -> Outbox {
+        Outbox { link: Arc::clone(link), speakers: VecDeque::new(), timer: None }
+    }
+
+    fn next(&mut self, now: Instant, context: &Context<'_>) -> Next {
         let mut state = self.link.state.lock();
-        if let Some(speaker) = state.ready.pop_front() {
-            match state.ready.get(2) {
+        let held_until = state.pace.deadline(now);
+        while let Some(Reverse((until, consumer))) = state.lingering.peek().copied()
+            && until <= now
+        {
+            state.lingering.pop();
+            // One that has left has nothing to say.
+            self.speakers.extend(state.members.get(&consumer).cloned().map(Speaker::Consumer));
+        }
+        if !self.speakers.is_empty() || state.pace.is_due(state.ready.len()) {
+            self.speakers.append(&mut state.ready);
+            state.pace.taken();
+            return Next::Gather;
+        }
+        state.is_ended |= state.unused_until.is_some_and(|until| until <= now);
+        if state.is_ended {
+            return Next::End;
+        }
+        state.outbox = Some(context.waker().clone());
+        let lingers = state.lingering.peek().map(|Reverse((until, _))| *until);
+        Next::Wait([held_until, lingers, state.unused_until].into_iter().flatten().min())
+    }
+
+    /// What the speakers have to say, as far as it goes into one frame.
+    fn gather(&mut self, now: Instant) -> ClientFrame {
+        let batches = Vec::with_capacity(self.speakers.len());
+        let mut frame = ClientFrame { batches, ..ClientFrame::default() };
+        let (mut budget, mut answers) = (Budget::of_frame(), 0);
+        while !budget.is_used_up()
+            && let Some(speaker) = self.speakers.pop_front()
+        {
+            match self.speakers.get(2) {
                 Some(Speaker::Producer(lane)) => lane.prefetch(),
                 Some(Speaker::Consumer(member)) => Lines::shared(member).prefetch(),
                 None => {}
             }
-            return Next::Gather(speaker);
-        }
-        if !is_empty {
-            return Next::Send;
-        }
-        state.is_ended |= state.unused_until.is_some_and(|until| until <= Instant::now());
-        if state.is_ended {
-            return Next::End;
-        }
-        if let Some(Reverse((until, consumer))) = state.lingering.peek().copied() {
-            if until > Instant::now() {
-                state.outbox = Some(context.waker().clone());
-                return Next::Wait(Some(until));
+            match speaker {
+                Speaker::Producer(lane) => {
+                    let collected = lane.collect(&self.link, now, &mut frame, &mut budget);
+                    answers += usize::from(collected.begins);
+                    if collected.has_more {
+                        self.speakers.push_back(Speaker::Producer(lane));
+                    }
+                }
+                Speaker::Consumer(member) => member.collect(now, &mut frame),
             }
-            state.lingering.pop();
-            let member = state.members.get(&consumer).cloned();
-            // One that has left has nothing to say; the next question finds what is behind it.
-            return member
-                .map_or(Next::Wait(Some(until)), |member| Next::Gather(Speaker::Consumer(member)));
         }
-        state.outbox = Some(context.waker().clone());
-        Next::Wait(state.unused_until)
+        self.link.state.lock().pace.sent(answers + frame.rest.settles.len(), now);
+        frame
     }
 }
 
@@ -383,29 +418,26 @@ impl Stream for Outbox {
     type Item = ClientFrame;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ClientFrame>> {
-        let mut frame = ClientFrame::default();
-        let (mut budget, now) = (Budget::of_frame(), Instant::now());
-        while !budget.is_used_up() {
-            match self.next(frame.is_empty(), context) {
-                Next::Gather(Speaker::Producer(lane)) => {
-                    if lane.collect(&self.link, now, &mut frame, &mut budget) {
-                        self.link.state.lock().ready.push_back(Speaker::Producer(lane));
+        loop {
+            let now = Instant::now();
+            match self.next(now, context) {
+                Next::Gather => {
+                    let frame = self.gather(now);
+                    if !frame.is_empty() {
+                        return Poll::Ready(Some(frame));
                     }
                 }
-                Next::Gather(Speaker::Consumer(member)) => member.collect(now, &mut frame),
-                Next::Send => break,
                 Next::End => return Poll::Ready(None),
                 Next::Wait(None) => return Poll::Pending,
                 Next::Wait(Some(until)) => {
-                    let lingering =
-                        self.lingering.get_or_insert_with(|| Box::pin(sleep_until(until.into())));
-                    if lingering.deadline() != until.into() {
-                        lingering.as_mut().reset(until.into());
+                    let timer =
+                        self.timer.get_or_insert_with(|| Box::pin(sleep_until(until.into())));
+                    if timer.deadline() != until.into() {
+                        timer.as_mut().reset(until.into());
                     }
-                    ready!(lingering.as_mut().poll(context));
+                    ready!(timer.as_mut().poll(context));
                 }
             }
         }
-        Poll::Ready(Some(frame))
     }
 }

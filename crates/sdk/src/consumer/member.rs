@@ -13,7 +13,7 @@ use super::inbox::{Chunk, Room};
 use super::ranges::{Range, Ranges};
 use super::settle::{Answer, Answering, Outcome, Ticket};
 use crate::error::Trouble;
-use crate::link::{ByNumber, Link};
+use crate::link::{ByNumber, Haste, Link, Speaker};
 use crate::message::millis;
 use danube_wire::proto::stream::{
     CloseConsumer, Credit, Extension, Join, Joined, Left, Nack, Settle, Settled,
@@ -22,6 +22,7 @@ use danube_wire::stream::{ClientFrame, Deliveries};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 /// Settlements of one queue that may be unanswered at a time.
@@ -52,8 +53,8 @@ struct Outgoing {
     /// Messages that the acks among it are of.
     acked: u64,
     last_id: u64,
-    /// It is in its link's list of those that have something to send.
-    is_marked: bool,
+    /// With what haste it is in its link's list of those that have something to send, if it is.
+    marked: Option<Haste>,
     close: Close,
 }
 
@@ -96,10 +97,15 @@ pub(crate) struct Queue {
 }
 
 impl Outgoing {
-    /// Whether there is something that does not wait for more.
-    fn is_due(&self) -> bool {
-        let settles = self.lingers.is_none() && !self.waiting.is_empty();
-        !self.is_opened || !self.joins.is_empty() || self.close == Close::Wanted || settles
+    /// How soon it has to send, if it has something that does not linger.
+    fn haste(&self, has_credit: bool) -> Option<Haste> {
+        if matches!(self.close, Close::Sent | Close::Gone) {
+            return None;
+        }
+        if has_credit || !self.is_opened || !self.joins.is_empty() || self.close == Close::Wanted {
+            return Some(Haste::Urgent);
+        }
+        (self.lingers.is_none() && !self.waiting.is_empty()).then_some(Haste::Patient)
     }
 
     /// Puts a queue among those that wait to be sent, if it has something and may send it.
@@ -142,14 +148,14 @@ impl Member {
         let mut outgoing = self.outgoing.lock();
         let lingered = outgoing.lingers;
         let changed = change(&mut outgoing);
-        let credit = self.crew.is_worth_telling(outgoing.room);
-        let is_open = matches!(outgoing.close, Close::No | Close::Wanted);
-        let is_news = is_open && !outgoing.is_marked && (credit || outgoing.is_due());
-        outgoing.is_marked |= is_news;
-        let lingers = outgoing.lingers.filter(|until| !is_news && lingered != Some(*until));
+        let haste = outgoing.haste(self.crew.is_worth_telling(outgoing.room));
+        let news = haste.filter(|haste| outgoing.marked < Some(*haste));
+        let is_new = news.is_some_and(|haste| outgoing.marked.replace(haste).is_none());
+        let lingers = outgoing.lingers.filter(|until| news.is_none() && lingered != Some(*until));
         drop(outgoing);
-        if is_news {
-            self.link.mark_consumer(self);
+        if let Some(haste) = news {
+            let speaker = is_new.then(|| Speaker::Consumer(Arc::clone(self)));
+            self.link.mark(speaker, haste).into_iter().for_each(Waker::wake);
         }
         if let Some(until) = lingers {
             self.link.linger(self.number, until);
@@ -212,7 +218,7 @@ impl Member {
     pub(crate) fn collect(&self, now: Instant, frame: &mut ClientFrame) {
         let mut outgoing = self.outgoing.lock();
         let outgoing = &mut *outgoing;
-        outgoing.is_marked = false;
+        outgoing.marked = None;
         if matches!(outgoing.close, Close::Sent | Close::Gone) {
             return;
         }

@@ -4,8 +4,10 @@
 
 use super::receipt::{BatchState, Outcome};
 use crate::error::Error;
+use bytes::BytesMut;
 use danube_wire::stream::EncodedMessages;
 use smallvec::SmallVec;
+use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,6 +16,27 @@ use std::time::Instant;
 /// of it: where one holds all that an application has in flight, client, broker and disk work by turns instead of together.
 /// It is a little less than the 64 KiB that TLS writes, and a broker reads, with one call of the system.
 const FRAME_LEN_MAX: usize = 60 * 1024;
+
+/// Batches up to this size share blocks of memory, in bytes.
+const SMALL_LEN_MAX: usize = 2 * 1024;
+/// Bytes of such a block; it is freed with the last of its batches.
+const BLOCK_LEN: usize = 32 * 1024;
+
+/// Room for a batch of about `len` bytes. With many topics each message is a batch, which one thread makes and another one frees:
+/// that is what a system's allocator is slowest at.
+pub(super) fn buffer(len: usize) -> BytesMut {
+    thread_local!(static BLOCK: RefCell<BytesMut> = RefCell::default());
+    if len > SMALL_LEN_MAX {
+        return BytesMut::with_capacity(len);
+    }
+    BLOCK.with_borrow_mut(|block| {
+        if block.capacity() < len {
+            *block = BytesMut::with_capacity(BLOCK_LEN);
+        }
+        let rest = block.split_off(len);
+        std::mem::replace(block, rest)
+    })
+}
 
 /// How much more goes into a frame.
 #[derive(Debug)]
@@ -138,7 +161,7 @@ impl Pending {
     /// Fails whatever is not answered.
     pub(super) fn give_up(&mut self, error: &Error, resolved: &mut Resolutions) {
         let all = self.first_sequence..self.end_sequence();
-        self.answer(all, &|_| Outcome::Failed(error.clone()), resolved);
+        self.answer(all, &|_| Outcome::Failed(Box::new(error.clone())), resolved);
     }
 
     fn resolution(&self, messages: &Range<u32>, outcome: Outcome) -> Resolution {

@@ -10,7 +10,7 @@ use super::batch::Budget;
 use super::queue::{Limits, Next, Queue};
 use super::receipt::{BatchState, Receipt, Receipts};
 use crate::error::{Error, Trouble};
-use crate::link::Link;
+use crate::link::{Haste, Link, Speaker};
 use crate::message::NewMessage;
 use danube_core::prefetch::Lines;
 use danube_wire::proto::stream::{
@@ -20,6 +20,7 @@ use danube_wire::proto::stream::{
 use danube_wire::stream::{ClientFrame, Message};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -52,8 +53,8 @@ pub(crate) struct Lane {
 struct Inner {
     queue: Queue,
     session: Session,
-    /// It is in its link's list of those that have something to send.
-    is_marked: bool,
+    /// With what haste it is in its link's list of those that have something to send, if it is.
+    marked: Option<Haste>,
     /// The application let it go.
     is_released: bool,
     /// Tasks that wait for room.
@@ -69,28 +70,33 @@ enum Session {
     Closed,
 }
 
-impl Inner {
-    fn wants_to_send(&self, now: Instant) -> bool {
-        match &self.session {
-            Session::Opening { is_sent, .. } => !is_sent,
-            Session::Attached { is_closing, .. } => {
-                !is_closing
-                    && (self.queue.may_send(now) || (self.is_released && self.queue.is_empty()))
-            }
-            _ => false,
-        }
-    }
+/// What came of a producer's turn in a frame.
+#[derive(Debug, Default)]
+pub(crate) struct Collected {
+    /// It had nothing under way, and has now: an answer is to come that is not joined to an earlier one.
+    pub(crate) begins: bool,
+    /// It has more than the frame took.
+    pub(crate) has_more: bool,
+}
 
-    /// The link to be told, if it has to be.
-    fn mark(&mut self, now: Instant) -> Option<Arc<Link>> {
-        if self.is_marked || !self.wants_to_send(now) {
+impl Inner {
+    /// Tells the link that `lane` has something to send, if that is news. Answers whom to wake.
+    fn mark(&mut self, lane: &Arc<Lane>, now: impl FnOnce() -> Instant) -> Option<Waker> {
+        let is_leaving = self.is_released && self.queue.is_empty();
+        let (link, haste) = match &self.session {
+            Session::Opening { link, is_sent: false, .. } => (link, Haste::Urgent),
+            Session::Attached { link, is_closing: false, .. } => (
+                link,
+                if is_leaving || self.queue.has_sealed() { Haste::Urgent } else { Haste::Patient },
+            ),
+            _ => return None,
+        };
+        let is_opening = matches!(self.session, Session::Opening { .. });
+        if self.marked >= Some(haste) || !(is_opening || is_leaving || self.queue.may_send(now())) {
             return None;
         }
-        self.is_marked = true;
-        match &self.session {
-            Session::Opening { link, .. } | Session::Attached { link, .. } => Some(link.clone()),
-            _ => None,
-        }
+        let is_new = self.marked.replace(haste).is_none();
+        link.mark(is_new.then(|| Speaker::Producer(Arc::clone(lane))), haste)
     }
 }
 
@@ -100,7 +106,7 @@ impl Lane {
         let timeout = limits.timeout;
         let queue = Queue::new(who.clone(), Arc::clone(&spec.topic), limits);
         let session = Session::None;
-        let inner = Inner { queue, session, is_marked: false, is_released: false, waiting: 0 };
+        let inner = Inner { queue, session, marked: None, is_released: false, waiting: 0 };
         Arc::new(Lane {
             spec,
             who,
@@ -211,18 +217,13 @@ impl Lane {
         let mut inner = self.inner.lock();
         let mut begun = None;
         let added = add(&mut inner.queue, &mut || *begun.insert(Instant::now()));
-        let link = match inner.is_marked {
-            true => None,
-            false => inner.mark(begun.unwrap_or_else(Instant::now)),
-        };
+        let outbox = inner.mark(self, || begun.unwrap_or_else(Instant::now));
         let lingers = inner.queue.lingers();
         drop(inner);
         if begun.is_some() && lingers {
             self.sooner.notify_one();
         }
-        if let Some(link) = link {
-            link.mark_producer(self);
-        }
+        outbox.into_iter().for_each(Waker::wake);
         added
     }
 
@@ -230,11 +231,9 @@ impl Lane {
     pub(super) fn flush(self: &Arc<Lane>) -> Vec<Arc<BatchState>> {
         let mut inner = self.inner.lock();
         let batches = inner.queue.flush();
-        let link = inner.mark(Instant::now());
+        let outbox = inner.mark(self, Instant::now);
         drop(inner);
-        if let Some(link) = link {
-            link.mark_producer(self);
-        }
+        outbox.into_iter().for_each(Waker::wake);
         batches
     }
 
@@ -243,44 +242,45 @@ impl Lane {
         let mut inner = self.inner.lock();
         inner.is_released = true;
         inner.queue.flush();
-        let link = inner.mark(Instant::now());
+        let outbox = inner.mark(self, Instant::now);
         drop(inner);
         self.changed.notify_one();
-        if let Some(link) = link {
-            link.mark_producer(self);
-        }
+        outbox.into_iter().for_each(Waker::wake);
     }
 
-    /// Adds to `frame` what it has to send over `link`. Returns whether there is more.
+    /// Adds to `frame` what it has to send over `link`.
     pub(crate) fn collect(
         &self,
         over: &Link,
         now: Instant,
         frame: &mut ClientFrame,
         budget: &mut Budget,
-    ) -> bool {
+    ) -> Collected {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
         // `now` is when the frame was begun: it may be before the moment for which the lane was marked.
         let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
+        let mut collected = Collected::default();
         match &mut inner.session {
             Session::Opening { link, number, is_sent } if std::ptr::eq(&**link, over) => {
                 if !std::mem::replace(is_sent, true) {
                     frame.rest.open_producers.push(self.spec.open(*number));
                 }
-                inner.is_marked = false;
             }
             Session::Attached { link, number, is_closing } if std::ptr::eq(&**link, over) => {
-                inner.is_marked = inner.queue.take(*number, now, budget, &mut frame.batches);
+                let was_under_way = inner.queue.is_under_way();
+                collected.has_more = inner.queue.take(*number, now, budget, &mut frame.batches);
+                collected.begins = !was_under_way && inner.queue.is_under_way();
                 if inner.is_released && inner.queue.is_empty() && !*is_closing {
                     *is_closing = true;
                     frame.rest.close_producers.push(CloseProducer { producer: *number });
                 }
             }
             // It has another link by now, and is marked there.
-            _ => return false,
+            _ => return collected,
         }
-        inner.is_marked
+        inner.marked = collected.has_more.then_some(Haste::Urgent);
+        collected
     }
 
     pub(crate) fn opened(self: &Arc<Lane>, opened: &ProducerOpened, broker_url: &str) {
@@ -349,16 +349,14 @@ impl Lane {
         change(&mut inner);
         let resolutions = inner.queue.resolutions();
         let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
-        let link = inner.mark(now);
+        let outbox = inner.mark(self, || now);
         let is_awaited = inner.waiting > 0;
         drop(inner);
         resolutions.into_iter().for_each(|resolution| resolution.tell());
         if is_awaited {
             self.room.notify_waiters();
         }
-        if let Some(link) = link {
-            link.mark_producer(self);
-        }
+        outbox.into_iter().for_each(Waker::wake);
     }
 
     /// Fails everything for good.
@@ -382,7 +380,7 @@ impl Inner {
 
     fn end(&mut self, trouble: Trouble) {
         self.queue.detached();
-        self.is_marked = false;
+        self.marked = None;
         self.session = Session::Ended(trouble);
     }
 }

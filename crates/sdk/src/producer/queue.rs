@@ -15,7 +15,7 @@
 
 mod answers;
 
-use super::batch::{Budget, Pending, Resolutions};
+use super::batch::{Budget, Pending, Resolutions, buffer};
 use super::receipt::{BatchState, Receipt};
 use crate::error::{Error, Trouble};
 use crate::message::Place;
@@ -179,6 +179,16 @@ impl Queue {
         self.batches.is_empty() && self.open.is_none()
     }
 
+    /// Whether a batch is sent and not answered.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.under_way > 0
+    }
+
+    /// Whether a batch waits that no more goes into.
+    pub(super) fn has_sealed(&self) -> bool {
+        self.under_way < self.batches.len()
+    }
+
     /// Adds `message`; `None` when there is no room for it now.
     ///
     /// # Errors
@@ -205,7 +215,7 @@ impl Queue {
             return Ok(None);
         }
         let open = self.open.get_or_insert_with(|| {
-            let buffer = BytesMut::with_capacity(self.last_len);
+            let buffer = buffer(self.last_len);
             Open { buffer, count: 0, state: Arc::default(), since: now() }
         });
         let before = open.buffer.len();

@@ -19,7 +19,7 @@ pub(super) enum Outcome {
     /// They are stored, the first of them at this offset.
     Stored(Arc<Place>, u64),
     /// They are not, or nobody knows.
-    Failed(Error),
+    Failed(Box<Error>),
 }
 
 /// What is known of the messages of one batch.
@@ -45,7 +45,7 @@ impl Known {
     fn of(&self, index: u32) -> Option<Result<MessageId, Error>> {
         let (range, outcome) = self.outcomes().find(|(range, _)| range.contains(&index))?;
         Some(match outcome {
-            Outcome::Failed(error) => Err(error.clone()),
+            Outcome::Failed(error) => Err(Error::clone(error)),
             Outcome::Stored(place, first) => Ok(MessageId {
                 place: Arc::clone(place),
                 offset: first + u64::from(index - range.start),
@@ -97,7 +97,7 @@ impl BatchState {
                 return Poll::Pending;
             }
             let failed = known.outcomes().find_map(|(_, outcome)| match outcome {
-                Outcome::Failed(error) => Some(error.clone()),
+                Outcome::Failed(error) => Some(Error::clone(error)),
                 Outcome::Stored(..) => None,
             });
             Poll::Ready(failed.map_or(Ok(()), Err))

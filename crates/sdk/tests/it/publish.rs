@@ -322,3 +322,35 @@ async fn a_name_that_cannot_be_is_refused_here() {
     let refused = client.producer("orders").open().await.expect_err("no namespace");
     assert!(matches!(refused, Error::Refused { kind: FaultKind::Invalid, .. }), "{refused}");
 }
+
+#[tokio::test]
+async fn topics_that_do_not_answer_hold_up_no_other() {
+    let mut server = Server::start().await;
+    let client = server.client();
+    let opening = tokio::spawn(async move {
+        let mut producers = Vec::new();
+        for topic in 0..21 {
+            producers.push(client.producer(&format!("/default/t{topic}")).open().await);
+        }
+        producers
+    });
+    let mut stream = server.session().await;
+    for _ in 0..21 {
+        stream.open(0).await;
+    }
+    let producers = comes("the producers", opening).await.expect("no panic");
+    let producers: Vec<Producer> = producers.into_iter().map(|it| it.expect("opened")).collect();
+    let (other, silent) = producers.split_last().expect("there are some");
+    for producer in silent {
+        drop(producer.enqueue(NewMessage::new("unanswered")).await.expect("room"));
+    }
+    // Their frame is made before the next message is there.
+    tokio::task::yield_now().await;
+    let receipt = other.enqueue(NewMessage::new("alone")).await.expect("room");
+    for _ in silent {
+        assert_eq!(payloads(&stream.batch().await), ["unanswered"]);
+    }
+    let batch = stream.batch().await;
+    stream.ack(&batch, 7).await;
+    assert_eq!(comes("its answer", receipt).await.expect("stored").offset(), 7);
+}

@@ -11,6 +11,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Trouble};
 use crate::producer::queue::Next;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -88,7 +89,7 @@ impl Lane {
         let attach = async {
             let route = cluster.route(&self.spec.topic).await.map_err(Trouble::from_error)?;
             let link = cluster.link(&route);
-            {
+            let outbox = {
                 let mut inner = self.inner.lock();
                 let Some(number) = link.add_producer(self) else {
                     let why = Error::Unreachable {
@@ -97,10 +98,10 @@ impl Lane {
                     };
                     return Err(Trouble::Passing { why, after: Duration::ZERO });
                 };
-                inner.session = Session::Opening { link: link.clone(), number, is_sent: false };
-                inner.is_marked = true;
-            }
-            link.mark_producer(self);
+                inner.session = Session::Opening { link, number, is_sent: false };
+                inner.mark(self, Instant::now)
+            };
+            outbox.into_iter().for_each(Waker::wake);
             self.opening_ends().await
         };
         match tokio::time::timeout(self.timeout, attach).await {

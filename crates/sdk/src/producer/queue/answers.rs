@@ -31,7 +31,7 @@ impl Queue {
                 let kind = FaultKind::Invalid;
                 let error = Error::refused(kind, &self.who, refusal.reason);
                 self.resolve(refusal.first_sequence, refusal.count, |_| {
-                    Outcome::Failed(error.clone())
+                    Outcome::Failed(Box::new(error.clone()))
                 });
                 Next::Go
             }
