@@ -20,7 +20,7 @@ use crate::cluster::transfer::Transfers;
 use crate::node::CALL_TIMEOUT;
 use crate::schedules::{self, Schedules};
 use crate::schema::Schemas;
-use crate::topic::{Attached, Home, Route, TopicHandle, VolatileOffsets};
+use crate::topic::{Arrivals, Attached, Home, Route, TopicHandle, VolatileOffsets};
 use danube_catalog as catalog;
 use danube_catalog::change::CreateTopic;
 use danube_core::idle::Idle;
@@ -129,7 +129,11 @@ fn unavailable(name: &TopicName, why: Unavailable<Fault>) -> Fault {
 impl Topics {
     pub(crate) fn new(schemas: Arc<Schemas>) -> Arc<Topics> {
         Arc::new_cyclic(|topics: &Weak<Topics>| Topics {
-            home: Arc::new(Home { schemas, route: topics.clone() }),
+            home: Arc::new(Home {
+                arrivals: Arrivals::start(schemas.clock),
+                schemas,
+                route: topics.clone(),
+            }),
             table: Table::new(),
             volatile: Mutex::default(),
             closing: Arc::default(),

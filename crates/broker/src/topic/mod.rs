@@ -10,6 +10,7 @@
 //! was written in it.
 
 mod actor;
+mod arrivals;
 mod claim;
 mod describe;
 mod dispatch;
@@ -29,6 +30,7 @@ mod tasks;
 mod tests;
 mod vitals;
 
+pub(crate) use arrivals::Arrivals;
 pub(crate) use claim::{Claim, Outcome, Verdict, park, words};
 pub(crate) use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};

@@ -1,8 +1,8 @@
 //! The way of a message from its producer to the topic: past the topic's actor, straight to the log.
 //!
 //! The log calls back on the thread that wrote, once the append is as durable as the topic's mode
-//! says; the callback answers the producer straight from there and wakes the actor, which then sees a
-//! new end of the log. Only a topic that keeps nothing takes its messages through the mailbox.
+//! says; the callback answers the producer straight from there and puts the actor in line for a turn, in which
+//! it sees a new end of the log. Only a topic that keeps nothing takes its messages through the mailbox.
 //!
 //! Law: an answer is never given before the log's.
 
@@ -225,7 +225,7 @@ impl TopicHandle {
                 }
                 result => done(answer(&shared.topic, result)),
             }
-            shared.signals.log_grew();
+            shared.home.arrivals.add(&shared.signals, now);
             drop(write);
         });
         appends.answered_at(footprint);

@@ -2,7 +2,7 @@
 //!
 //! What this leaves to others: where a topic is served. With one broker that is always here.
 
-use super::{TopicHandle, VolatileOffsets};
+use super::{Arrivals, TopicHandle, VolatileOffsets};
 use crate::schema::Schemas;
 use danube_core::{Fault, TopicId, TopicName};
 use danube_wire::peer::Copies;
@@ -30,6 +30,7 @@ pub(crate) struct Home {
     pub(crate) schemas: Arc<Schemas>,
     /// The broker owns its topics, and not the other way round.
     pub(crate) route: Weak<dyn Route>,
+    pub(crate) arrivals: Arrivals,
 }
 
 impl Deref for Home {

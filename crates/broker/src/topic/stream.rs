@@ -8,6 +8,7 @@
 //! hands out more than [`Wire::queue_len_max`], and the fan-out drops the oldest.
 
 use super::Mark;
+use super::arrivals::Place;
 use crate::cluster::lease::Ownership;
 use crate::peer::{Connection, Role};
 use danube_core::delivery::AttemptId;
@@ -134,6 +135,8 @@ pub(super) struct Signals {
     stop: OnceLock<Drain>,
     /// Whether anybody wants to know that the log grew.
     listens: AtomicBool,
+    /// In the line of topics with new messages.
+    pub(super) place: Place,
     /// The actor waits, and has to be woken for what completes.
     waits: AtomicBool,
     /// Something has completed that the actor did not look at.
@@ -184,11 +187,9 @@ impl Signals {
         self.listens.store(listens, Ordering::SeqCst);
     }
 
-    /// Wakes the actor because the log has more, if there is somebody to whom that matters.
-    pub(super) fn log_grew(&self) {
-        if self.listens.load(Ordering::SeqCst) {
-            self.wake();
-        }
+    /// Whether it matters to somebody that the log has more.
+    pub(super) fn listens(&self) -> bool {
+        self.listens.load(Ordering::SeqCst)
     }
 
     /// Tells that work for the topic has completed. What completes within the actor's own turn is seen in that
