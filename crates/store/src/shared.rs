@@ -24,6 +24,7 @@ use danube_core::sequence::Opened;
 use danube_core::{Epoch, Offset, ProducerId, TopicId, WalSyncMode};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -70,6 +71,8 @@ pub(crate) enum Command {
     Sync(Done<u64, AppendError>),
     /// Begin to make everything written so far durable, while others are written.
     SyncSoon,
+    /// Call back; all earlier groups are worked off by then.
+    Call(Done<(), Infallible>),
 }
 
 /// A producer to be opened.

@@ -208,7 +208,9 @@ impl TopicHandle {
         let PublishBatch { batch, arrived, permit, done, footprint, .. } = batch;
         let (count, bytes) = (batch.len(), batch.byte_len());
         let is_held = shared.home.storage.holds(level, &shared.home.store);
-        log.append_batch(batch, shared.topic.wal_sync_mode(), appends, move |result| {
+        let sync = shared.topic.wal_sync_mode();
+        log.append_batch(batch, sync, appends, move |result| {
+            let is_unwritten = sync == WalSyncMode::Async && result.is_ok();
             if result.is_ok() {
                 let latency = shared.home.clock.elapsed().saturating_sub(arrived);
                 shared.metrics.published(count, bytes, latency);
@@ -225,8 +227,16 @@ impl TopicHandle {
                 }
                 result => done(answer(&shared.topic, result)),
             }
-            shared.home.arrivals.add(&shared.signals, now);
-            drop(write);
+            // A turn before the write would find nothing, and no other would follow.
+            let later = shared.log.as_ref().filter(|_| is_unwritten).cloned();
+            let offer = move || {
+                shared.home.arrivals.add(&shared.signals, now);
+                drop(write);
+            };
+            match later {
+                Some(log) => log.once_written(offer),
+                None => offer(),
+            }
         });
         appends.answered_at(footprint);
         Ok(())

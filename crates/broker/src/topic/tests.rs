@@ -2,16 +2,17 @@
 
 use crate::clock::Clock;
 use crate::context::Context;
-use crate::node::Addresses;
+use crate::node::{Addresses, CALL_TIMEOUT};
 use crate::options::BrokerOptions;
 use crate::rpc::Rpc;
 use crate::topic::ConsumerStream;
+use danube_catalog::TopicOverrides;
 use danube_catalog::change::{
-    Change, ConfigureTopicSchema, CreateTopic, RegisterSchema, SetFailurePolicy,
+    Change, ConfigureTopic, ConfigureTopicSchema, CreateTopic, RegisterSchema, SetFailurePolicy,
 };
 use danube_core::{
     Backoff, Delivery, FailurePolicy, Incarnation, Intent, PoisonPolicy, SchemaType, SubjectName,
-    SubscriptionName, TopicName, ValidationPolicy,
+    SubscriptionName, TopicName, ValidationPolicy, WalSyncMode,
 };
 use danube_meta::{Meta, MetaOptions};
 use danube_store::disk::{Disk, DiskFile, OsDisk};
@@ -27,21 +28,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tonic::{Code, Request, Status};
 
-/// The real disk, until it is told to refuse every write.
+/// The real disk, until it is told to refuse every write, or to stand still.
 #[derive(Clone, Default)]
 struct RefusingDisk {
     refuses: Arc<AtomicBool>,
+    /// Writes wait while this is held.
+    stands: Arc<parking_lot::Mutex<()>>,
 }
 
 struct RefusingFile {
     file: Arc<dyn DiskFile>,
-    refuses: Arc<AtomicBool>,
+    disk: RefusingDisk,
 }
 
 impl RefusingDisk {
     fn wrap(&self, file: io::Result<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
-        let refuses = Arc::clone(&self.refuses);
-        Ok(Arc::new(RefusingFile { file: file?, refuses }))
+        Ok(Arc::new(RefusingFile { file: file?, disk: self.clone() }))
     }
 }
 
@@ -85,7 +87,8 @@ impl DiskFile for RefusingFile {
     }
 
     fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-        if self.refuses.load(Ordering::SeqCst) {
+        drop(self.disk.stands.lock());
+        if self.disk.refuses.load(Ordering::SeqCst) {
             return Err(io::Error::from_raw_os_error(28));
         }
         self.file.write_at(at, slices)
@@ -404,4 +407,32 @@ async fn a_second_stream_of_a_consumer_ends_the_first_with_unavailable() {
         house.publish(name, "for the second").await.expect("is taken");
         assert_eq!(payload(&next(&mut second).await), "for the second");
     }
+}
+
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "the disk stands still meanwhile")]
+async fn a_message_that_is_answered_before_it_is_written_is_delivered_after() {
+    let house = House::open().await;
+    house.create("/default/t", Some(Intent::EventStream)).await;
+    let set = TopicOverrides { wal_sync_mode: Some(WalSyncMode::Async), ..Default::default() };
+    house.propose(ConfigureTopic { topic: topic("/default/t"), set, clear: Vec::new() }).await;
+    let mut stream = house.consume("/default/t", "c").await;
+    house.publish("/default/t", "one").await.expect("is stored");
+    next(&mut stream).await;
+    house.ack("/default/t", 0).await.expect("is taken");
+    // An ack is answered before it is written, too.
+    let handle = house.context.topics.get(&topic("/default/t")).await.expect("is served");
+    let (tell, written) = tokio::sync::oneshot::channel();
+    handle.0.log.as_ref().expect("has one").once_written(|| tell.send(()).expect("is awaited"));
+    written.await.expect("is called");
+
+    let stands = house.disk.stands.lock();
+    house.publish("/default/t", "two").await.expect("is answered without the disk");
+    // Until no timer would give the topic another turn.
+    while !handle.vitals().are_at_rest(1) {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    drop(stands);
+    let delivery = tokio::time::timeout(CALL_TIMEOUT, next(&mut stream)).await;
+    assert_eq!(payload(&delivery.expect("is delivered")), "two");
 }

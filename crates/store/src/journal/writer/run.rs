@@ -20,6 +20,7 @@ impl Drop for CloseOnExit {
                     Command::Write(write) => write.work.refuse(AppendError::Closed),
                     Command::Open(open) => answer(Some(open.done), Err(AppendError::Closed)),
                     Command::Sync(done) => answer(Some(done), Err(AppendError::Closed)),
+                    Command::Call(done) => answer(Some(done), Ok(())),
                     Command::Forget(_) | Command::Roll | Command::SyncSoon => {}
                 }
             }

@@ -5,7 +5,7 @@
 use crate::error::AppendError;
 use crate::format::frame::FRAME_HEADER_LEN;
 use crate::journal::room::Priority;
-use crate::shared::{Command, Done, Open, Work, Write};
+use crate::shared::{Command, Done, Open, Work, Write, answer};
 use crate::topic::Topic;
 use danube_core::prefetch::Lines;
 use danube_core::{Epoch, TopicId, WalSyncMode};
@@ -72,6 +72,7 @@ pub(super) fn sort(commands: Vec<Command>) -> Sorted {
             Command::Forget(topic) => sorted.deleted.push(topic),
             Command::Roll => sorted.roll = true,
             Command::SyncSoon => sorted.sync_soon = true,
+            Command::Call(done) => answer(Some(done), Ok(())),
             Command::Open(open) => sorted.opens.push(open),
             Command::Sync(done) => sorted.syncs.push(done),
             Command::Write(write) => {

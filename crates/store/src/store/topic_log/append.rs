@@ -28,7 +28,7 @@ impl TopicLog {
     /// error when nothing was appended. It runs on the writer's thread, or on the caller's when the
     /// append is refused at once. So it must be cheap, must not wait and must not need a lock that the
     /// caller holds: send to a channel and return.
-    /// An `async` append is answered before it is written; readers see it after.
+    /// An `async` append is answered before it is written; readers see it [after](Self::once_written).
     pub fn append(
         &self,
         records: Vec<Bytes>,
@@ -63,6 +63,15 @@ impl TopicLog {
             }
         }
         appends.writes.push(write);
+    }
+
+    /// Calls `then`, as the `done` of an append, once all appends that are answered by now can be read, or have failed.
+    pub fn once_written(&self, then: impl FnOnce() + Send + 'static) {
+        // No more of them wait than appends were answered in one group.
+        let pushed = self.shared.commands.push_always(Command::Call(Box::new(|_| then())));
+        if let Err(Command::Call(then)) = pushed {
+            then(Ok(()));
+        }
     }
 
     /// Opens `producer` anew: batches of its earlier epochs are refused from then on. It is done
