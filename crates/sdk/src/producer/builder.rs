@@ -157,7 +157,8 @@ impl ProducerBuilder {
     }
 
     /// How long a batch that is not full waits for more messages. The default is not at all: what
-    /// waits when the connection is free goes, which makes large batches under load by itself.
+    /// waits when the connection is free goes, which makes large batches under load by itself. Only a
+    /// client that awaits answers for many topics holds small ones, for up to 2 ms.
     pub fn linger(mut self, linger: Duration) -> ProducerBuilder {
         self.limits.linger = linger;
         self
