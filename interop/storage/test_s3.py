@@ -24,17 +24,16 @@ TOPIC = "/default/ledger"
 
 
 def free_ports(count):
-    """Ports that nobody has now; each is below 55536, as the server adds 10000 for its other half."""
-    taken, ports = [], []
-    while len(ports) < count:
-        held = socket.socket()
-        held.bind(("127.0.0.1", 0))
-        taken.append(held)
-        port = held.getsockname()[1]
-        if port < 55_000:
-            ports.append(port)
-    for held in taken:
-        held.close()
+    """Ports that nobody has now, nor those 10000 above them, which the server takes for its other half."""
+    ports = []
+    with contextlib.ExitStack() as taken:
+        while len(ports) < count:
+            held, above = taken.enter_context(socket.socket()), taken.enter_context(socket.socket())
+            held.bind(("127.0.0.1", 0))
+            port = held.getsockname()[1]
+            with contextlib.suppress(OSError, OverflowError):
+                above.bind(("127.0.0.1", port + 10_000))
+                ports.append(port)
     return ports
 
 
@@ -65,7 +64,12 @@ class Server:
         ]
         with open(self.home / "server.log", "ab") as log:
             self.process = subprocess.Popen(arguments, stdout=log, stderr=log, cwd=self.home)
-        wait("the S3 server", lambda: self.ask("GET", "/") == 200)
+        try:
+            wait("the S3 server", lambda: self.ask("GET", "/") == 200)
+        except AssertionError as late:
+            code, said = self.process.poll(), (self.home / "server.log").read_text()[-3000:]
+            self.kill()
+            raise AssertionError(f"{late}; exit code {code}; its log ends:\n{said}") from None
 
     def ask(self, method, path):
         try:
