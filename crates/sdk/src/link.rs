@@ -74,6 +74,11 @@ pub(crate) enum Speaker {
 }
 
 impl State {
+    fn take_ready(&mut self, speakers: &mut VecDeque<Speaker>) {
+        speakers.append(&mut self.ready);
+        self.pace.taken();
+    }
+
     /// The sending half, if it waits and has a frame to send.
     fn wake_if_due(&mut self) -> Option<Waker> {
         self.outbox.take_if(|_| self.pace.is_due(self.ready.len()))
@@ -373,8 +378,7 @@ impl Outbox {
             self.speakers.extend(state.members.get(&consumer).cloned().map(Speaker::Consumer));
         }
         if !self.speakers.is_empty() || state.pace.is_due(state.ready.len()) {
-            self.speakers.append(&mut state.ready);
-            state.pace.taken();
+            state.take_ready(&mut self.speakers);
             return Next::Gather;
         }
         state.is_ended |= state.unused_until.is_some_and(|until| until <= now);
@@ -386,13 +390,21 @@ impl Outbox {
         Next::Wait([held_until, lingers, state.unused_until].into_iter().flatten().min())
     }
 
+    /// A frame that is sent anyway takes along those who have come while it was made.
+    fn next_speaker(&mut self) -> Option<Speaker> {
+        if self.speakers.is_empty() {
+            self.link.state.lock().take_ready(&mut self.speakers);
+        }
+        self.speakers.pop_front()
+    }
+
     /// What the speakers have to say, as far as it goes into one frame.
     fn gather(&mut self, now: Instant) -> ClientFrame {
         let batches = Vec::with_capacity(self.speakers.len());
         let mut frame = ClientFrame { batches, ..ClientFrame::default() };
         let (mut budget, mut answers) = (Budget::of_frame(), 0);
         while !budget.is_used_up()
-            && let Some(speaker) = self.speakers.pop_front()
+            && let Some(speaker) = self.next_speaker()
         {
             match self.speakers.get(2) {
                 Some(Speaker::Producer(lane)) => lane.prefetch(),

@@ -31,6 +31,8 @@ use std::time::{Duration, Instant};
 /// Small batches under way at a time. Beyond them what waits is gathered until one of them is
 /// answered, so that many small publishes become few large batches.
 const SMALL_BATCHES_UNDER_WAY_MAX: usize = 4;
+/// Bytes of the tag and the length before a message.
+const DELIMITER_LEN_MAX: usize = 6;
 /// The least that is waited after a refusal that asks to send again.
 const RESEND_PAUSE_MIN: Duration = Duration::from_millis(5);
 
@@ -215,7 +217,7 @@ impl Queue {
             return Ok(None);
         }
         let open = self.open.get_or_insert_with(|| {
-            let buffer = buffer(self.last_len);
+            let buffer = buffer(self.last_len.max(len as usize + DELIMITER_LEN_MAX));
             Open { buffer, count: 0, state: Arc::default(), since: now() }
         });
         let before = open.buffer.len();
