@@ -19,8 +19,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Topics that are woken in one round, for each thread that serves.
 const AT_ONCE: usize = 8;
-/// From the arrival of a message until its topic is woken, however busy the broker is. A topic without one for so long is quiet.
+/// From the arrival of a message until its topic is woken, however busy the broker is.
 const WAIT_MS_MAX: u64 = 50;
+/// Each batch makes a topic busy for [`WAIT_MS_MAX`] more, and so long at most: one that is published to in bursts gathers, too.
+const BUSY_MS_MAX: u64 = 500;
 
 /// See the module documentation.
 pub(crate) struct Arrivals {
@@ -64,7 +66,9 @@ impl Line {
     /// Whether it is the first in line now.
     fn add(&self, topic: &Arc<Signals>, arrived: Tick) -> bool {
         let (Place { quiet_at, is_taken }, until) = (&topic.place, arrived.after_ms(WAIT_MS_MAX));
-        if quiet_at.swap(until.0, Ordering::Relaxed) <= arrived.0 {
+        let busy_ms = quiet_at.load(Ordering::Relaxed).saturating_sub(arrived.0);
+        quiet_at.store(arrived.0 + (busy_ms + WAIT_MS_MAX).min(BUSY_MS_MAX), Ordering::Relaxed);
+        if busy_ms == 0 {
             topic.wake();
             return false;
         }
@@ -127,6 +131,18 @@ mod tests {
         line.add(&topics[3], Tick(WAIT_MS_MAX));
         assert!(!line.wake(2, Tick(WAIT_MS_MAX)));
         assert_eq!(woken(&topics), [2, 3], "its turn may have missed that message");
+    }
+
+    #[test]
+    fn after_a_burst_a_topic_is_busy_for_a_while_and_not_for_ever() {
+        for (pause_ms, is_quiet) in [(BUSY_MS_MAX - 1, false), (BUSY_MS_MAX, true)] {
+            let (line, topics) = (Line::default(), [Arc::<Signals>::default()]);
+            (0..1_000).for_each(|_| _ = line.add(&topics[0], Tick(0)));
+            line.wake(1, Tick(0));
+            woken(&topics);
+            line.add(&topics[0], Tick(pause_ms));
+            assert_eq!(woken(&topics) == [0], is_quiet);
+        }
     }
 
     #[test]
