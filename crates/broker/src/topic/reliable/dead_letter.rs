@@ -16,6 +16,7 @@ use danube_catalog::change::{Change, CreateTopic};
 use danube_core::delivery::{ProgressRecord, Step};
 use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicName,
+    WalSyncMode,
 };
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
@@ -113,7 +114,8 @@ impl Letter {
         let copy = record::encode_trusted(producer, &self.copy(topic, home.broker_url()));
         let step = Step::Finished { first: self.offset, end: self.offset.next() };
         let end = ProgressRecord { subscription: self.subscription, step };
-        let sync = target.wal_sync_mode().max(topic.wal_sync_mode());
+        // Never answered before it is written: its topic is woken then, and has to find it.
+        let sync = target.wal_sync_mode().max(topic.wal_sync_mode()).max(WalSyncMode::OsCacheFlush);
         let target = home.store.topic(target.id, target.epoch);
         let len = copy.len();
         let (began, topic) = (home.clock.elapsed(), Arc::clone(topic));
