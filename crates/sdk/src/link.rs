@@ -2,8 +2,8 @@
 //!
 //! The sending half is pulled: whenever the connection takes more, it asks [`Outbox`], which
 //! gathers what everybody has ready into one frame. So batches grow by themselves while
-//! the connection is busy, and nothing waits in a queue between a producer and the wire. When a frame is
-//! worth sending is [`pace`]'s to say.
+//! the connection is busy, and messages wait nowhere but with their producer. [`pace`] says when a frame is
+//! worth sending.
 //!
 //! Law: an answer reaches whom it names, or nobody.
 
