@@ -19,12 +19,12 @@ const KEEP_MAX: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Gather {
     arena: Vec<u8>,
-    parts: Vec<BackgroundSync>,
+    parts: Vec<Part>,
     len: u64,
 }
 
 #[derive(Debug)]
-enum BackgroundSync {
+enum Part {
     Copied(Range<usize>),
     Shared(Bytes),
 }
@@ -41,8 +41,8 @@ impl Gather {
         self.arena.extend_from_slice(bytes);
         let end = self.arena.len();
         match self.parts.last_mut() {
-            Some(BackgroundSync::Copied(range)) => range.end = end,
-            _ => self.parts.push(BackgroundSync::Copied(begin..end)),
+            Some(Part::Copied(range)) => range.end = end,
+            _ => self.parts.push(Part::Copied(begin..end)),
         }
         self.len += bytes.len() as u64;
     }
@@ -53,7 +53,7 @@ impl Gather {
             self.copy(bytes);
         } else {
             self.len += bytes.len() as u64;
-            self.parts.push(BackgroundSync::Shared(bytes.clone()));
+            self.parts.push(Part::Shared(bytes.clone()));
         }
     }
 
@@ -62,8 +62,8 @@ impl Gather {
         self.parts
             .iter()
             .map(|part| match part {
-                BackgroundSync::Copied(range) => IoSlice::new(&self.arena[range.clone()]),
-                BackgroundSync::Shared(bytes) => IoSlice::new(bytes),
+                Part::Copied(range) => IoSlice::new(&self.arena[range.clone()]),
+                Part::Shared(bytes) => IoSlice::new(bytes),
             })
             .collect()
     }
