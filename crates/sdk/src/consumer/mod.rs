@@ -140,12 +140,11 @@ impl Consumer {
     pub fn ack_all<'a>(&self, messages: impl IntoIterator<Item = &'a Message>) -> Ack {
         let mut queues: Vec<(&Arc<Queue>, Ranges)> = Vec::new();
         for message in messages.into_iter().filter(|message| message.is_leased) {
-            let found = queues.iter().rposition(|(queue, _)| Arc::ptr_eq(queue, &message.queue));
-            let index = found.unwrap_or_else(|| {
-                queues.push((&message.queue, Ranges::default()));
-                queues.len() - 1
-            });
-            queues[index].1.push(message.range());
+            // Messages of a queue come one after the other. To search for it would take long among thousands.
+            match queues.last_mut().filter(|(queue, _)| Arc::ptr_eq(queue, &message.queue)) {
+                Some((_, deliveries)) => deliveries.push(message.range()),
+                None => queues.push((&message.queue, Ranges::one(message.range()))),
+            }
         }
         let mut tickets = queues.into_iter().map(|(queue, deliveries)| queue.ack(deliveries));
         let first = tickets.next();
