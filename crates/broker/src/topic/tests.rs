@@ -21,11 +21,13 @@ use danube_wire::delivery::Delivery as Delivered;
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
+use danube_wire::record::header;
 use futures::{FutureExt, StreamExt};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Notify;
 use tonic::{Code, Request, Status};
 
 /// The real disk, until it is told to refuse every write, or to stand still.
@@ -34,6 +36,8 @@ struct RefusingDisk {
     refuses: Arc<AtomicBool>,
     /// Writes wait while this is held.
     stands: Arc<parking_lot::Mutex<()>>,
+    /// Only those of dead letters do; it rings when one begins to.
+    letter: Arc<OnceLock<Notify>>,
 }
 
 struct RefusingFile {
@@ -87,7 +91,12 @@ impl DiskFile for RefusingFile {
     }
 
     fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-        drop(self.disk.stands.lock());
+        let mark = header::POISON_POLICY.as_bytes();
+        let is_letter = || slices.iter().any(|it| it.windows(mark.len()).any(|it| it == mark));
+        if self.disk.letter.get().is_none_or(|_| is_letter()) {
+            self.disk.letter.get().into_iter().for_each(Notify::notify_one);
+            drop(self.disk.stands.lock());
+        }
         if self.disk.refuses.load(Ordering::SeqCst) {
             return Err(io::Error::from_raw_os_error(28));
         }
@@ -435,4 +444,43 @@ async fn a_message_that_is_answered_before_it_is_written_is_delivered_after() {
     drop(stands);
     let delivery = tokio::time::timeout(CALL_TIMEOUT, next(&mut stream)).await;
     assert_eq!(payload(&delivery.expect("is delivered")), "two");
+}
+
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "the disk stands still meanwhile")]
+async fn a_dead_letter_between_async_topics_counts_once_it_is_written() {
+    let (house, source, letters) = (House::open().await, "/default/t", "/default/t-dlq");
+    house.create(source, Some(Intent::TaskQueue)).await;
+    for name in [source, letters] {
+        let set = TopicOverrides { wal_sync_mode: Some(WalSyncMode::Async), ..Default::default() };
+        house.propose(ConfigureTopic { topic: topic(name), set, clear: Vec::new() }).await;
+    }
+    let policy = FailurePolicy {
+        max_redelivery_count: 0,
+        poison_policy: PoisonPolicy::DeadLetter,
+        dead_letter_topic: Some(topic(letters)),
+        ..FailurePolicy::default()
+    };
+    let subscription = SubscriptionName::parse("s").expect("well formed");
+    house
+        .propose(SetFailurePolicy { topic: topic(source), subscription, policy, by_hand: true })
+        .await;
+    let (mut jobs, mut failed) =
+        (house.consume(source, "c").await, house.consume(letters, "c").await);
+    house.publish(source, "poison").await.expect("is stored");
+    next(&mut jobs).await;
+
+    let letter = house.disk.letter.get_or_init(Notify::new);
+    let stands = house.disk.stands.lock();
+    house.nack(source, 0, "broken").await;
+    letter.notified().await;
+    let handle = house.context.topics.get(&topic(source)).await.expect("is served");
+    // A turn takes in what the log has answered only after its requests.
+    for _ in 0..2 {
+        let described = handle.describe().await.expect("is described");
+        assert_eq!(described.subscriptions[0].backlog, 1, "its copy is not written");
+    }
+    drop(stands);
+    let delivery = tokio::time::timeout(CALL_TIMEOUT, next(&mut failed)).await;
+    assert_eq!(payload(&delivery.expect("is delivered")), "poison");
 }
