@@ -186,7 +186,7 @@ pub(crate) fn read_directory(
         footer.lsn = 0;
         for point in topics.iter_mut().flat_map(|topics| topics.values_mut()) {
             point.extents.iter_mut().for_each(|extent| extent.file = number);
-            point.progress.remove(&SubscriptionId::INHERITED);
+            point.progress.retain(|(id, _)| *id != SubscriptionId::INHERITED);
         }
     }
     Ok(topics.map(|topics| (footer, topics)))

@@ -16,7 +16,7 @@ use danube_core::sequence::Sequences;
 use danube_core::small_map::SmallMap;
 use danube_core::{Offset, Retention, SubscriptionId, TopicId};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 mod branch;
 pub(crate) mod cache;
@@ -88,7 +88,7 @@ pub(crate) struct TopicState {
     /// What the topic keeps; nothing goes before this is known.
     pub retention: Option<Retention>,
     /// Subscriptions that there are, and where they began; nothing goes before this is known.
-    pub subscriptions: Option<BTreeMap<SubscriptionId, Offset>>,
+    pub subscriptions: Option<SmallMap<SubscriptionId, Offset>>,
     /// Whether the journal or a checkpoint has anything of the topic.
     pub recorded: bool,
     /// What stopped the topic, if anything did.
@@ -215,7 +215,7 @@ impl TopicState {
     /// What a topic that begins with this one's messages in another log has to know beside them.
     pub(crate) fn to_go_on_from(&self) -> TopicPoint {
         let mut known = self.point().unwrap_or_default();
-        known.progress.remove(&SubscriptionId::INHERITED);
+        known.progress.retain(|(id, _)| *id != SubscriptionId::INHERITED);
         TopicPoint {
             sealed: self.committed_end,
             offset_min: self.next_free(true),

@@ -6,6 +6,7 @@ use super::trim::{Finished, Span, is_done, is_sparse, keep_from};
 use crate::format::extent::{Batch, Extent};
 use crate::topic::{Topic, TopicState};
 use danube_core::delivery::Progress;
+use danube_core::small_map::SmallMap;
 use danube_core::{Retention, WallMs};
 
 /// What a topic keeps.
@@ -61,7 +62,7 @@ impl Kept {
 }
 
 fn progress(state: &TopicState) -> Vec<Progress> {
-    let known = state.subscriptions.iter().flatten();
+    let known = state.subscriptions.iter().flat_map(SmallMap::iter);
     known.map(|(id, start)| state.subscription(*id, *start)).collect()
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct TopicPoint {
     pub extents: Vec<Extent>,
     pub gaps: Vec<(u64, u64)>,
     pub lineage: Lineage,
-    pub progress: BTreeMap<SubscriptionId, Tracked>,
+    pub progress: Vec<(SubscriptionId, Tracked)>,
     pub sequences: Sequences,
     /// What stopped the topic: file name, byte, and what is wrong there.
     pub damage: Option<(String, u64, String)>,
@@ -171,7 +171,7 @@ fn decode_topic(input: &mut Input<'_>) -> Option<(TopicId, TopicPoint)> {
         extents,
         gaps,
         lineage,
-        progress,
+        progress: progress.into_iter().collect(),
         sequences,
         damage,
     };

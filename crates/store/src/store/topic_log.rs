@@ -13,6 +13,7 @@ use danube_core::delivery::progress::Progress;
 use danube_core::intent::Persistence;
 use danube_core::prefetch::Lines;
 use danube_core::sequence::Sequences;
+use danube_core::small_map::SmallMap;
 use danube_core::{Epoch, Offset, Retention, SubscriptionId, TopicId, WallMs};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -154,7 +155,7 @@ impl TopicLog {
         &self,
         subscriptions: impl IntoIterator<Item = (SubscriptionId, Offset)>,
     ) {
-        let known: BTreeMap<SubscriptionId, Offset> = subscriptions.into_iter().collect();
+        let known: SmallMap<SubscriptionId, Offset> = subscriptions.into_iter().collect();
         let mut state = self.topic.state.lock();
         // What they had finished was promised all the same.
         state.raise_offset_min();

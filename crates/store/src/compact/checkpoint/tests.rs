@@ -47,7 +47,7 @@ fn sample() -> Checkpoint {
         gaps: vec![(4, 5)],
         lineage: Lineage::default(),
         sequences,
-        progress: BTreeMap::from([(SubscriptionId(3), Tracked { progress, anchored: true })]),
+        progress: vec![(SubscriptionId(3), Tracked { progress, anchored: true })],
         damage: None,
     };
     let damage = Some((format!("journal-{:020}.log", 7), 64, "gone".to_owned()));
