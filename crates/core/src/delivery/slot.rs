@@ -253,6 +253,8 @@ impl Slots {
 
     fn push(&mut self, slot: Slot) -> SlotId {
         if self.chunks.last().is_none_or(|last| last.len() == CHUNK_LEN) {
+            // Most subscriptions need one.
+            self.chunks.reserve_exact(self.chunks.is_empty().into());
             self.chunks.push(Vec::new());
         }
         let before = (self.chunks.len() - 1) * CHUNK_LEN;

@@ -103,6 +103,8 @@ impl Streams {
     pub fn open(&mut self, consumer: ConsumerId, room: u32) -> StreamNo {
         let unused = self.list.iter().position(Option::is_none);
         let place = unused.unwrap_or_else(|| {
+            // Most subscriptions have one.
+            self.list.reserve_exact(self.list.is_empty().into());
             self.list.push(None);
             self.list.len() - 1
         });
