@@ -60,3 +60,6 @@ pub use restore::{RestoreFailed, restore};
 
 /// A table that every message is looked up in: hashing takes a fraction of the default's time.
 type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+
+/// A list that has one item for a message of a quiet queue, and needs no memory of its own for that.
+type Few<T> = smallvec::SmallVec<[T; 1]>;

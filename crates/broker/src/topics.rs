@@ -32,7 +32,7 @@ use danube_core::{
 use danube_store::Bounds;
 use danube_wire::peer::Copies;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, lazy};
 use parking_lot::Mutex;
 pub(crate) use resting::Rest;
 use resting::Resting;
@@ -180,14 +180,12 @@ impl Topics {
         let (home, closing) = (Arc::clone(&self.home), Arc::clone(&self.closing));
         let resting = Arc::clone(&self.resting);
         let made = topic.template.clone().map(|by| (by, name.clone(), Arc::clone(&self.unused)));
-        let life = async move {
-            resting.wake(id);
-            let attached = life.await;
+        let life = lazy(move |_| resting.wake(id)).then(|()| life).map(move |attached| {
             closing.lock().add(attached);
             if let Some((template, name, unused)) = made {
                 unused.lock().rests(home.clock.now(), &template, &name);
             }
-        };
+        });
         Ok((handle, life))
     }
 
@@ -495,6 +493,17 @@ impl Closing {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Broker, BrokerOptions};
+
+    #[tokio::test]
+    async fn the_task_of_a_topic_has_its_actor_once() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let broker = Broker::start(BrokerOptions::local(dir.path()), |_| {}).await.expect("starts");
+        let (context, name) = (broker.context(), TopicName::parse("/default/t").expect("a name"));
+        let served = context.topics.get_or_create(&name, Delivery::Reliable).await.expect("made");
+        let (_, life) = context.topics.make(served.identity().id).expect("loads");
+        assert!(size_of_val(&life) < 1_000, "{} bytes for each topic", size_of_val(&life));
+    }
 
     #[test]
     fn an_id_is_told_to_close_once_and_the_list_is_bounded() {

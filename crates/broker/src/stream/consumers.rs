@@ -6,6 +6,7 @@
 //! Law: an ack counts for the delivery that it names, and is answered once a restart would know of it.
 
 use super::outbox::{Outbox, SettleAnswer};
+use crate::Few;
 use crate::clock::Clock;
 use crate::context::Context;
 use crate::guard::Pass;
@@ -170,7 +171,7 @@ pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
     let (queue, id) = (request.queue, request.id);
     let Some((consumer, seat)) = outbox.seat(queue) else {
         // It has left the topic, perhaps without knowing it yet.
-        let stale = claims(request, ConsumerId(0)).0;
+        let stale = claims(request, ConsumerId(0)).0.into_vec();
         let has_left = !outbox.has(queue);
         return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
     };
@@ -179,7 +180,7 @@ pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
         return outbox.settled(proto::Settled { queue, id, ..Default::default() });
     }
     let answer = SettleAnswer::owed(outbox, consumer, queue, id);
-    let done = move |outcomes: Result<Vec<Outcome>, Fault>| {
+    let done = move |outcomes: Result<Few<Outcome>, Fault>| {
         let mut settled = proto::Settled { queue, id, ..Default::default() };
         match outcomes {
             Ok(outcomes) => {
@@ -197,38 +198,40 @@ pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
 }
 
 /// What a request claims, with the range of each claim.
-fn claims(request: proto::Settle, consumer: ConsumerId) -> (Vec<proto::Range>, Vec<Claim>) {
-    let acks = request.acks.into_iter().map(|range| (range, Verdict::Ack));
-    let nacks = request.nacks.into_iter().filter_map(|nack| {
-        let delay_ms = (nack.delay_ms > 0).then_some(nack.delay_ms);
-        let reason = Some(cut_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
-        Some((nack.range?, Verdict::Nack { delay_ms, reason }))
-    });
-    let extensions = request.extensions.into_iter().filter_map(|extension| {
-        Some((extension.range?, Verdict::Extend { by_ms: extension.by_ms }))
-    });
-    let of_one = |range: proto::Range| proto::Range { count: 1, ..range };
-    let reports = request.reports.into_iter().filter_map(|it| {
-        let (checkpoint, status) = (it.checkpoint.map(Into::into), it.status.as_deref().map(words));
-        Some((
-            of_one(it.range?),
-            Verdict::Report(Box::new(Report { checkpoint, status, ..Report::default() })),
-        ))
-    });
-    let parks = request.parks.into_iter().filter_map(|it| {
-        Some((of_one(it.range?), park(&it.reason, it.timeout_ms, it.default_answer)))
-    });
-    let rest = request
-        .holds_no_other
-        .then(|| (of_one(proto::Range::default()), Verdict::Reclaim(consumer)));
-    let claim = |(range, verdict): (proto::Range, Verdict)| {
-        let first = Offset(range.first);
-        let number = range.attempt;
+fn claims(request: proto::Settle, consumer: ConsumerId) -> (Few<proto::Range>, Vec<Claim>) {
+    let (mut ranges, mut claims) = (Few::new(), Vec::with_capacity(request.acks.len()));
+    let mut claim = |range: Option<proto::Range>, is_of_one: bool, verdict: Verdict| {
+        let Some(mut range) = range else { return };
+        if is_of_one {
+            range.count = 1;
+        }
+        let (first, number) = (Offset(range.first), range.attempt);
         let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
         let end = first.plus(range.count.into());
-        (range, Claim { first, end, attempt, connection: None, verdict })
+        ranges.push(range);
+        claims.push(Claim { first, end, attempt, connection: None, verdict });
     };
-    reports.chain(acks).chain(nacks).chain(extensions).chain(parks).chain(rest).map(claim).unzip()
+    for it in request.reports {
+        let (checkpoint, status) = (it.checkpoint.map(Into::into), it.status.as_deref().map(words));
+        let report = Report { checkpoint, status, ..Report::default() };
+        claim(it.range, true, Verdict::Report(Box::new(report)));
+    }
+    for range in request.acks {
+        claim(Some(range), false, Verdict::Ack);
+    }
+    for nack in request.nacks {
+        let delay_ms = (nack.delay_ms > 0).then_some(nack.delay_ms);
+        let reason = Some(cut_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
+        claim(nack.range, false, Verdict::Nack { delay_ms, reason });
+    }
+    for proto::Extension { range, by_ms } in request.extensions {
+        claim(range, false, Verdict::Extend { by_ms });
+    }
+    for it in request.parks {
+        claim(it.range, true, park(&it.reason, it.timeout_ms, it.default_answer));
+    }
+    claim(request.holds_no_other.then(proto::Range::default), true, Verdict::Reclaim(consumer));
+    (ranges, claims)
 }
 
 /// Adds what became of the claim of `range`.

@@ -513,7 +513,7 @@ fn take((reader, waker): (&mut QueueReader, &Waker), share: Share, room: u64) ->
                 // Room for all, if those behind it are as large; it does not grow by and by.
                 let alike = 1 + FRAME_BYTES_MAX / delivery.encoded_len() as u64;
                 let wanted = (1 + behind as u64).min(share.messages).min(alike);
-                messages.reserve(usize::try_from(wanted).unwrap_or_default());
+                messages.reserve_exact(usize::try_from(wanted).unwrap_or_default());
             }
             has_more = behind > 0;
             messages.push(delivery);
@@ -630,6 +630,8 @@ impl Drop for PublishAnswer {
 pub(super) struct SettleAnswer {
     outbox: Arc<Outbox>,
     consumer: u32,
+    /// Its queue and its number.
+    of: (u32, u64),
     settled: Option<proto::Settled>,
 }
 
@@ -642,9 +644,7 @@ impl SettleAnswer {
             consumer.under_way += 1;
         }
         drop(state);
-        let failure = "the topic stopped before it took this in; ask again".to_owned();
-        let settled = Some(proto::Settled { queue, id, failure, ..Default::default() });
-        SettleAnswer { outbox: Arc::clone(outbox), consumer, settled }
+        SettleAnswer { outbox: Arc::clone(outbox), consumer, of: (queue, id), settled: None }
     }
 
     /// Tells what became of it.
@@ -655,7 +655,10 @@ impl SettleAnswer {
 
 impl Drop for SettleAnswer {
     fn drop(&mut self) {
-        let Some(settled) = self.settled.take() else { return };
+        let settled = self.settled.take().unwrap_or_else(|| {
+            let failure = "the topic stopped before it took this in; ask again".to_owned();
+            proto::Settled { queue: self.of.0, id: self.of.1, failure, ..Default::default() }
+        });
         self.outbox.tell(|state| {
             state.under_way -= 1;
             state.settled(settled);

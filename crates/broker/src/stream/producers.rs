@@ -8,7 +8,6 @@
 
 use super::outbox::{Outbox, PublishAnswer};
 use super::refusal::Refused;
-use crate::FastMap;
 use crate::context::Context;
 use crate::guard::Pass;
 use crate::schema::{self, Tagged, Wanted};
@@ -16,6 +15,7 @@ use crate::topic::{
     AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, Stay, TopicHandle,
 };
 use crate::traces::Parent;
+use crate::{FastMap, Few};
 use bytes::Bytes;
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
@@ -285,7 +285,7 @@ fn lay_out(
     producer: &mut Producer,
     first_sequence: u64,
     messages: &EncodedMessages,
-) -> (Vec<Run>, Vec<(u64, Fault)>) {
+) -> (Few<Run>, Vec<(u64, Fault)>) {
     let topic = &producer.topic;
     let (bytes, count) = (messages.bytes(), messages.count() as usize);
     // What holds for all of them is asked once.
@@ -296,7 +296,7 @@ fn lay_out(
         gate: topic.gate().as_it_is(),
     };
     let traces = context.traces.is_on();
-    let (mut runs, mut refused): (Vec<Run>, _) = (Vec::with_capacity(1), Vec::new());
+    let (mut runs, mut refused): (Few<Run>, _) = (Few::new(), Vec::new());
     let mut goes_on = false;
     for (sequence, range) in (first_sequence..).zip(messages.ranges()) {
         match rules.check(bytes, range.clone()) {

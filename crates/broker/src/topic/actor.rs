@@ -17,6 +17,7 @@ use super::reliable::ReliableTopic;
 use super::stream::{Ended, Wire};
 use super::tasks::TaskCall;
 use super::vitals::Measured;
+use crate::Few;
 use crate::clock::Clock;
 use crate::cluster::lease::Ownership;
 use danube_catalog as catalog;
@@ -25,11 +26,12 @@ use danube_catalog::settings::{Limit, Setting};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::ownership::Drain;
 use danube_core::prefetch::{Footprint, Lines};
+use danube_core::small_map::SmallMap;
 use danube_core::{
     ConsumerId, Delivery, Fault, FaultKind, ProducerId, SubscriptionName, SubscriptionType, Tick,
     TopicPattern,
 };
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -52,12 +54,12 @@ struct Consumer {
 pub(super) struct TopicActor {
     shared: Arc<Shared>,
     dispatch: Box<dyn Dispatch>,
-    consumers: HashMap<ConsumerId, Consumer>,
+    consumers: SmallMap<ConsumerId, Consumer>,
     measured: Measured,
     /// When the gauges are brought up to date; `None` while they are.
     measure_at: Option<Tick>,
     /// What a turn touches, as it was a second ago at most while the topic is busy.
-    footprint: Footprint<24>,
+    footprint: Footprint<20>,
 }
 
 impl Drop for TopicActor {
@@ -70,7 +72,7 @@ impl Drop for TopicActor {
 impl TopicActor {
     pub(super) fn load(shared: &Arc<Shared>, record: &catalog::Topic) -> TopicActor {
         let Shared { home, topic, metrics, signals, vitals, .. } = &**shared;
-        let mut consumers = HashMap::new();
+        let mut consumers = SmallMap::default();
         for (name, subscription) in &record.subscriptions {
             for (consumer, known) in &subscription.consumers {
                 let id = ConsumerId::derive(topic.id, name.as_str(), consumer.as_str());
@@ -107,7 +109,7 @@ impl TopicActor {
     }
 
     /// Works until it is told to end; answers who was attached.
-    pub(super) async fn run(mut self) -> Vec<ConsumerId> {
+    pub(super) async fn run(&mut self) -> Vec<ConsumerId> {
         let signals = Arc::clone(&self.shared.signals);
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         let mut armed = None;
@@ -127,19 +129,16 @@ impl TopicActor {
                 armed = Some(at);
             }
             let mut has_slept = false;
-            // Never ready; it is the first to be polled when the actor is woken.
-            let prefetch = poll_fn(|_| {
+            let woken = poll_fn(|cx| {
                 if std::mem::replace(&mut has_slept, true) {
                     self.footprint.prefetch();
                 }
-                Poll::Pending
+                match signals.poll_woken(cx) {
+                    Poll::Pending if armed.is_some() => timer.as_mut().poll(cx).map(|()| true),
+                    woken => woken.map(|()| false),
+                }
             });
-            let by_timer = tokio::select! {
-                biased;
-                never = prefetch => never,
-                () = signals.woken() => false,
-                () = timer.as_mut(), if armed.is_some() => true,
-            };
+            let by_timer = woken.await;
             signals.set_waiting(false);
             if by_timer {
                 armed = None;
@@ -161,7 +160,7 @@ impl TopicActor {
         self.consumers.keys().copied().collect()
     }
 
-    fn turn(&mut self, requests: Vec<Message>) {
+    fn turn(&mut self, requests: Few<Message>) {
         let now = self.shared.home.clock.now();
         for message in requests {
             self.on_message(now, message);

@@ -110,11 +110,13 @@ impl Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::FutureExt;
+    use std::future::poll_fn;
+    use std::task::{Context, Waker};
 
     /// The numbers of those that were woken since the last call.
     fn woken(topics: &[Arc<Signals>]) -> Vec<usize> {
-        (0..topics.len()).filter(|at| topics[*at].woken().now_or_never().is_some()).collect()
+        let cx = Context::from_waker(Waker::noop());
+        (0..topics.len()).filter(|at| topics[*at].poll_woken(&cx).is_ready()).collect()
     }
 
     #[test]
@@ -166,7 +168,8 @@ mod tests {
             (0..2).for_each(|_| arrivals.add(topic, Tick(1 << 40)));
         }
         woken(&topics);
-        let all = futures::future::join_all(topics.iter().map(|topic| topic.woken()));
+        let all =
+            futures::future::join_all(topics.iter().map(|it| poll_fn(|cx| it.poll_woken(cx))));
         tokio::time::timeout(crate::node::CALL_TIMEOUT, all).await.expect("all are woken");
     }
 }

@@ -7,6 +7,7 @@
 
 use super::message::Reply;
 use super::stream::Granted;
+use crate::Few;
 use crate::peer::Connection;
 use danube_core::delivery::{Answer, AttemptId, Event, Park, REASON_LEN_MAX, Report};
 use danube_core::{ConsumerId, Fault, Offset};
@@ -126,14 +127,14 @@ impl Outcome {
 
 /// Called once with what became of the claims of a request, from whatever thread knows. Dropped instead when the
 /// topic's actor fails or cannot be reached.
-pub(crate) type Settling = Box<dyn FnOnce(Result<Vec<Outcome>, Fault>) + Send>;
+pub(crate) type Settling = Box<dyn FnOnce(Result<Few<Outcome>, Fault>) + Send>;
 
 /// Somebody who waits until the steps of this turn are safe.
 pub(super) enum Waiting {
     /// A cursor was put.
     Moved(Reply<()>),
     /// Claims were taken in.
-    Claimed(Settling, Vec<Outcome>),
+    Claimed(Settling, Few<Outcome>),
     /// Leases were granted to a worker.
     Granted(Granted),
 }

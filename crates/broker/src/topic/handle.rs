@@ -14,6 +14,7 @@ use super::message::{AccessMode, Message, OpenedProducer, OpenedStream, Reply, S
 use super::route::Home;
 use super::stream::{Signals, Wire};
 use super::vitals::Vitals;
+use crate::Few;
 use crate::metrics::TopicMetrics;
 use crate::node::CALL_TIMEOUT;
 use crate::schema::{Schemas, TopicGate};
@@ -128,7 +129,8 @@ pub(crate) struct Attached {
 
 impl TopicHandle {
     /// Makes a topic's state from the catalog and the log: the way to its actor, and what that does
-    /// until it is told to end and the log has answered its last write.
+    /// until it is told to end and the log has answered its last write. The actor lies within that future, so
+    /// build on it with combinators: an `async` block that awaits it keeps room for it twice.
     pub(crate) fn load(
         home: &Arc<Home>,
         catalog: &catalog::Catalog,
@@ -154,11 +156,12 @@ impl TopicHandle {
             guest_consumers: AtomicU64::new(0),
             topic: identity,
         });
-        let actor = TopicActor::load(&shared, topic);
+        let mut actor = TopicActor::load(&shared, topic);
         let handle = TopicHandle(Arc::clone(&shared));
         let life = async move {
             // A defect of one topic must not keep it from being loaded again.
             let ended = AssertUnwindSafe(actor.run()).catch_unwind().await;
+            drop(actor);
             let identity = &shared.topic;
             let consumers = ended.unwrap_or_else(|_| {
                 tracing::error!(topic = %identity.name, "the topic's actor failed, which is a defect of the broker; please report it. The next call loads the topic again");
@@ -341,7 +344,7 @@ impl TopicHandle {
         &self,
         subscription: SubscriptionName,
         claims: Vec<Claim>,
-    ) -> Result<Vec<Outcome>, Fault> {
+    ) -> Result<Few<Outcome>, Fault> {
         let (reply, answer) = oneshot::channel();
         // Whoever asked may have gone away.
         let done: Settling = Box::new(move |outcomes| drop(reply.send(outcomes)));

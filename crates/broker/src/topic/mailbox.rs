@@ -4,6 +4,7 @@
 //!
 //! Law: a request is taken by the actor, in order, or comes back to its sender.
 
+use crate::Few;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -11,12 +12,12 @@ use tokio::sync::Semaphore;
 pub(super) struct Mailbox<T> {
     room: Semaphore,
     /// `None` once it is closed.
-    waiting: Mutex<Option<Vec<T>>>,
+    waiting: Mutex<Option<Few<T>>>,
 }
 
 impl<T> Mailbox<T> {
     pub(super) fn new(len_max: usize) -> Mailbox<T> {
-        Mailbox { room: Semaphore::new(len_max), waiting: Mutex::new(Some(Vec::new())) }
+        Mailbox { room: Semaphore::new(len_max), waiting: Mutex::new(Some(Few::new())) }
     }
 
     /// Adds a request once there is room.
@@ -32,14 +33,14 @@ impl<T> Mailbox<T> {
     }
 
     /// All that wait.
-    pub(super) fn take(&self) -> Vec<T> {
+    pub(super) fn take(&self) -> Few<T> {
         let taken = self.waiting.lock().as_mut().map(std::mem::take).unwrap_or_default();
         self.room.add_permits(taken.len());
         taken
     }
 
     /// The same, and no more come.
-    pub(super) fn close(&self) -> Vec<T> {
+    pub(super) fn close(&self) -> Few<T> {
         self.room.close();
         self.waiting.lock().take().unwrap_or_default()
     }
@@ -58,9 +59,9 @@ mod tests {
             [pin!(mailbox.put(1)), pin!(mailbox.put(2)), pin!(mailbox.put(3))];
         assert_eq!(first.as_mut().now_or_never(), Some(Ok(())));
         assert_eq!((second.as_mut().now_or_never(), third.as_mut().now_or_never()), (None, None));
-        assert_eq!(mailbox.take(), [1]);
+        assert_eq!(*mailbox.take(), [1]);
         assert_eq!((second.now_or_never(), third.as_mut().now_or_never()), (Some(Ok(())), None));
-        assert_eq!(mailbox.close(), [2]);
+        assert_eq!(*mailbox.close(), [2]);
         assert_eq!(third.now_or_never(), Some(Err(3)));
     }
 }

@@ -9,6 +9,7 @@
 
 use super::Mark;
 use super::arrivals::Place;
+use crate::Few;
 use crate::cluster::lease::Ownership;
 use crate::peer::{Connection, Role};
 use danube_core::delivery::AttemptId;
@@ -20,6 +21,7 @@ use danube_wire::delivery::{Delivery, Envelope};
 use danube_wire::status::to_status;
 use danube_wire::stream::Delivered;
 use futures::future::BoxFuture;
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -27,7 +29,6 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
-use tokio::sync::Notify;
 use tonic::Status;
 
 /// What kind of client reads a queue.
@@ -79,9 +80,6 @@ pub(super) const FANOUT_LEN_MAX: usize = 16_384;
 /// Bytes of a `NonReliable` topic that may wait in one consumer's queue.
 pub(super) const FANOUT_BYTES_MAX: usize = 8 << 20;
 
-/// Deliveries for which room is kept between steps.
-const ASIDE_KEEP: usize = 32;
-
 /// Why a stream is ended by the broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ended {
@@ -130,7 +128,8 @@ pub(super) struct StreamKey {
 /// stream at most once, so both are bounded by the number of streams.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
-    wake: Notify,
+    is_woken: AtomicBool,
+    actor: AtomicWaker,
     /// Why the actor is to end.
     stop: OnceLock<Drain>,
     /// Whether anybody wants to know that the log grew.
@@ -149,7 +148,7 @@ pub(super) struct Signals {
 
 #[derive(Debug, Default)]
 struct Drained {
-    streams: Vec<StreamKey>,
+    streams: Few<StreamKey>,
     /// The actor looks within [`MEASURE_DELAY_MS`](super::actor::MEASURE_DELAY_MS) by itself.
     is_looked_at: bool,
 }
@@ -157,7 +156,9 @@ struct Drained {
 impl Signals {
     /// Wakes the actor; many wake-ups before it runs are one.
     pub(super) fn wake(&self) {
-        self.wake.notify_one();
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            self.actor.wake();
+        }
     }
 
     pub(super) fn has(&self, mark: Mark) -> bool {
@@ -223,12 +224,17 @@ impl Signals {
         }
     }
 
-    /// Resolves at the next wake-up, or at once if there was one since the last call.
-    pub(super) async fn woken(&self) {
-        self.wake.notified().await;
+    /// Ready if there was a wake-up since it was ready last.
+    pub(super) fn poll_woken(&self, cx: &Context<'_>) -> Poll<()> {
+        let take = || self.is_woken.swap(false, Ordering::AcqRel);
+        let is_woken = take() || {
+            self.actor.register(cx.waker());
+            take()
+        };
+        if is_woken { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    pub(super) fn take_drained(&self) -> Vec<StreamKey> {
+    pub(super) fn take_drained(&self) -> Few<StreamKey> {
         std::mem::take(&mut self.drained.lock().streams)
     }
 
@@ -344,7 +350,7 @@ enum End {
 pub(super) struct ConsumerQueue {
     shared: Arc<Shared>,
     /// Deliveries that one step makes, to be added together.
-    aside: Vec<(u64, Delivered)>,
+    aside: VecDeque<(u64, Option<Delivered>)>,
     /// That of an official client.
     pub(super) connection: Option<Connection>,
 }
@@ -404,14 +410,14 @@ impl ConsumerQueue {
             is_clean,
             revoke: OnceLock::new(),
         });
-        ConsumerQueue { shared, aside: Vec::new(), connection: None }
+        ConsumerQueue { shared, aside: VecDeque::new(), connection: None }
     }
 
     /// What a delivery touches, beside this itself.
-    pub(super) fn lines(&self) -> [Lines; 4] {
+    pub(super) fn lines(&self) -> [Lines; 2] {
         let queue = self.shared.queue.lock();
         let waker = queue.waker.as_ref().map(|waker| Lines::at(waker.data())).unwrap_or_default();
-        [Lines::shared(&self.shared), Lines::list(&self.aside), Lines::end(&queue.items), waker]
+        [Lines::shared(&self.shared), waker]
     }
 
     pub(super) fn generation(&self) -> u64 {
@@ -437,7 +443,8 @@ impl ConsumerQueue {
     /// Puts a delivery with the engine's ticket aside; whether it is the first since the last
     /// [`push_filled`](Self::push_filled).
     pub(super) fn fill(&mut self, ticket: u64, delivery: Delivered) -> bool {
-        self.aside.push((ticket, delivery));
+        self.aside.reserve_exact(self.aside.is_empty().into());
+        self.aside.push_back((ticket, Some(delivery)));
         self.aside.len() == 1
     }
 
@@ -446,8 +453,8 @@ impl ConsumerQueue {
         &self,
         epoch_of: impl FnOnce(Offset) -> Option<u32>,
     ) -> Option<Granted> {
-        let (ticket, last) = self.aside.last()?;
-        let epoch = epoch_of(last.offset)?;
+        let (ticket, last) = self.aside.back()?;
+        let epoch = epoch_of(last.as_ref()?.offset)?;
         let mut queue = self.shared.queue.lock();
         let epochs = &mut queue.grants.get_or_insert_default().epochs;
         epochs.pop_back_if(|(_, before)| *before == epoch);
@@ -477,15 +484,15 @@ impl ConsumerQueue {
 
     /// Adds what was put aside; answers how many deliveries those are, and their bytes.
     pub(super) fn push_filled(&mut self) -> (usize, usize) {
+        let mut aside = std::mem::take(&mut self.aside);
+        let count = aside.len();
+        let bytes = aside.iter().filter_map(|(_, it)| it.as_ref()).map(queued_len).sum();
         let mut queue = self.shared.queue.lock();
-        let before = queue.bytes;
-        let count = self.aside.len();
-        for (ticket, delivery) in self.aside.drain(..) {
-            queue.bytes += queued_len(&delivery);
-            queue.items.push_back((ticket, Some(delivery)));
+        queue.bytes += bytes;
+        match queue.items.is_empty() {
+            true => queue.items = aside,
+            false => queue.items.append(&mut aside),
         }
-        self.aside.shrink_to(ASIDE_KEEP);
-        let bytes = queue.bytes - before;
         let waker = queue.waker.take();
         drop(queue);
         if let Some(waker) = waker {
@@ -587,8 +594,11 @@ impl QueueReader {
             take(delivery, queue.items.len());
         }
         if queue.items.is_empty() {
-            // The next one comes to the same place, which is asked for ahead.
-            queue.items.clear();
+            // The fan-out fills this list again. Reliable deliveries bring their own, so that quiet queues keep none.
+            match terms.lease_ms {
+                0 => queue.items.clear(),
+                _ => queue.items.shrink_to_fit(),
+            }
         }
         shared.count_drained(drained);
         // Also after the last one, so that nobody has to ask again to hear of the next.

@@ -8,6 +8,7 @@
 use crate::sync::{Notify, RwLock, spawn};
 use danube_core::TopicId;
 use danube_core::ownership::{self, Drain, Effect, Event, State};
+use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::futures::OwnedNotified;
@@ -266,10 +267,7 @@ impl<H: Handle> Loading<'_, H> {
         topic.handle = Some(handle.clone());
         drop(topics);
         let topics = Arc::clone(&table.topics);
-        spawn(async move {
-            actor.await;
-            topics.write().apply(id, Event::Ended);
-        });
+        spawn(actor.map(move |()| _ = topics.write().apply(id, Event::Ended)));
         Ok(handle)
     }
 }

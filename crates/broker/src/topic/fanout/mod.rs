@@ -195,7 +195,7 @@ impl Dispatch for FanoutTopic {
 
     /// Accepted without effect: nothing is kept that could be settled.
     fn settle(&mut self, _: Tick, _: &SubscriptionName, claims: Vec<Claim>, done: Settling) {
-        done(Ok(vec![Outcome::default(); claims.len()]));
+        done(Ok(claims.iter().map(|_| Outcome::default()).collect()));
     }
 
     /// Nothing is kept that one could go back to.

@@ -4,6 +4,7 @@
 //!
 //! Law: a subscription that holds nothing keeps next to no room.
 
+use crate::Few;
 use danube_core::Offset;
 use danube_wire::record::Record;
 use std::collections::HashMap;
@@ -26,7 +27,7 @@ impl Bodies {
         one.map(|(_, body)| body).or_else(|| self.others.get(&offset))
     }
 
-    pub(super) fn extend(&mut self, mut bodies: Vec<(Offset, Record)>) {
+    pub(super) fn extend(&mut self, mut bodies: Few<(Offset, Record)>) {
         if bodies.len() == 1 && self.one.is_none() && self.others.is_empty() {
             self.one = bodies.pop();
         }

@@ -11,6 +11,7 @@ use super::super::TopicIdentity;
 use super::super::claim::Waiting;
 use super::super::publish::append_fault;
 use super::{Completion, Completions};
+use crate::Few;
 use danube_core::delivery::{ProgressRecord, Step};
 use danube_core::{Fault, Offset, SubscriptionId, Tick};
 use danube_store::TopicLog;
@@ -35,7 +36,7 @@ enum Journaled {
 pub(super) struct ProgressJournal {
     pub(super) steps: Vec<ProgressRecord>,
     /// Who waits for these steps to be safe.
-    pub(super) waiting: Vec<Waiting>,
+    pub(super) waiting: Few<Waiting>,
     journaled: Journaled,
 }
 
@@ -150,7 +151,7 @@ fn record(
     log: &TopicLog,
     completions: &Completions,
     steps: Vec<ProgressRecord>,
-    waiting: Vec<Waiting>,
+    waiting: Few<Waiting>,
 ) {
     if steps.is_empty() {
         return waiting.into_iter().for_each(|waiting| waiting.answer(Ok(())));

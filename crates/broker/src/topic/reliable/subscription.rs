@@ -15,6 +15,7 @@ use super::bodies::Bodies;
 use super::dead_letter::Letter;
 use super::watch::Watch;
 use super::{Completion, Completions};
+use crate::Few;
 use crate::clock::Clock;
 use crate::metrics::SubscriptionMetrics;
 use crate::topic::{Home, Mark};
@@ -33,7 +34,7 @@ use danube_store::{ReadBatch, ReadError, ReadLimit, TopicLog};
 use danube_wire::delivery::Envelope;
 use danube_wire::record::Record;
 use danube_wire::stream::Delivered;
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -46,6 +47,12 @@ const FAILING_LEN_MAX: usize = 20;
 /// nobody and are skipped.
 const ABSENCE_MAX_MS: u64 = 300_000;
 
+thread_local! {
+    /// Room for the effects of a step, empty between steps. That of the thread is in the processor's caches, which that of one
+    /// among thousands of subscriptions would not be.
+    static EFFECTS: Cell<Vec<Effect>> = const { Cell::new(Vec::new()) };
+}
+
 /// What a turn of the actor lends to its subscriptions, and what it collects from them.
 pub(super) struct Turn<'a> {
     pub(super) now: Tick,
@@ -56,7 +63,7 @@ pub(super) struct Turn<'a> {
     /// Progress to journal at the end of the turn.
     pub(super) steps: &'a mut Vec<ProgressRecord>,
     /// Who waits for that.
-    pub(super) waiting: &'a mut Vec<Waiting>,
+    pub(super) waiting: &'a mut Few<Waiting>,
     /// Dead letters to send after that.
     pub(super) letters: &'a mut Vec<Letter>,
 }
@@ -76,14 +83,13 @@ pub(super) struct ReliableSubscription {
     native_window: Option<u32>,
     streams: SmallMap<ConsumerId, ConsumerQueue>,
     /// Attached consumers without a stream, and when they are given up.
-    absent: BTreeMap<ConsumerId, Tick>,
+    absent: SmallMap<ConsumerId, Tick>,
     bodies: Bodies,
     /// The answer to a fetch that memory had, until the turn takes it in.
     cached: Option<ReadBatch>,
     pub(super) envelope: Arc<Envelope>,
-    effects: Vec<Effect>,
     /// Consumers for whom deliveries of this step are put aside.
-    filled: Vec<ConsumerId>,
+    filled: Few<ConsumerId>,
     generation: u64,
     watch: Watch,
     metrics: SubscriptionMetrics,
@@ -133,12 +139,11 @@ impl ReliableSubscription {
                 None => Some(home.options.dispatch.native_window()),
             },
             streams: SmallMap::default(),
-            absent: BTreeMap::new(),
+            absent: SmallMap::default(),
             bodies: Bodies::default(),
             cached: None,
             envelope: Arc::new(Envelope::new(&topic.name, home.broker_url(), name)),
-            effects: Vec::new(),
-            filled: Vec::new(),
+            filled: Few::new(),
             generation: 0,
             watch: Watch::default(),
             metrics: home.metrics.subscription(&topic.name, name),
@@ -283,7 +288,7 @@ impl ReliableSubscription {
         }
         let mut outcome = Outcome::default();
         let mut offset = claim.first;
-        let mut effects = std::mem::take(&mut self.effects);
+        let mut effects = EFFECTS.take();
         let (mut acked, mut extended, traced) = (0, 0, &mut self.traced);
         let tell = |answer: Answer| {
             match (&claim.verdict, &answer) {
@@ -357,7 +362,7 @@ impl ReliableSubscription {
         let (by_key, is_fair) = (self.kind == SubscriptionType::KeyShared, self.engine.is_fair());
         let (mut key, mut reorders, mut has_trees) = (Arc::<str>::default(), false, false);
         let mut items = Vec::with_capacity(batch.records.len());
-        let mut bodies = Vec::with_capacity(batch.records.len());
+        let mut bodies = Few::with_capacity(batch.records.len());
         for (offset, bytes) in batch.records {
             match Record::parse(bytes) {
                 Ok(record) => {
@@ -479,8 +484,9 @@ impl ReliableSubscription {
         self.engine.set_clock(now, wall);
         self.move_stranded(turn);
         if !self.absent.is_empty() {
-            let gone: Vec<_> = self.absent.extract_if(.., |_, at| *at <= now).collect();
-            for (consumer, _) in gone {
+            let gone = self.absent.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id);
+            for consumer in gone.collect::<Vec<_>>() {
+                self.absent.remove(&consumer);
                 self.step(turn, Event::Detached { consumer });
             }
         }
@@ -553,9 +559,8 @@ impl ReliableSubscription {
     /// What a message touches.
     pub(super) fn lines(&self) -> impl Iterator<Item = Lines> {
         let own = [Lines::of(self), Lines::of(self.name.as_str()), self.metrics.lines()];
-        let lists = [Lines::list(&self.effects), Lines::list(&self.filled)];
         let stream = self.streams.values().take(1).flat_map(ConsumerQueue::lines);
-        own.into_iter().chain(lists).chain(self.engine.lines()).chain(stream)
+        own.into_iter().chain(self.engine.lines()).chain(stream)
     }
 
     /// Consumers with an open stream.
@@ -584,7 +589,7 @@ impl ReliableSubscription {
 
     /// Takes one step and performs what it decides.
     pub(super) fn step(&mut self, turn: &mut Turn<'_>, event: Event) -> Answer {
-        let mut effects = std::mem::take(&mut self.effects);
+        let mut effects = EFFECTS.take();
         let answer = self.engine.step(turn.now, event, &mut effects);
         self.perform_all(turn, effects);
         answer
@@ -592,7 +597,7 @@ impl ReliableSubscription {
 
     /// The same for events between which nothing is to be delivered.
     fn step_all(&mut self, turn: &mut Turn<'_>, events: impl IntoIterator<Item = Event>) {
-        let mut effects = std::mem::take(&mut self.effects);
+        let mut effects = EFFECTS.take();
         self.engine.step_all(turn.now, events, drop, &mut effects);
         self.perform_all(turn, effects);
     }
@@ -602,13 +607,13 @@ impl ReliableSubscription {
         for effect in effects.drain(..) {
             self.perform(turn, effect, &mut wall);
         }
-        self.effects = effects;
+        EFFECTS.set(effects);
         self.push_filled(turn);
     }
 
     /// Sends off what was put aside for each consumer, together.
     fn push_filled(&mut self, turn: &mut Turn<'_>) {
-        for consumer in self.filled.drain(..) {
+        for consumer in std::mem::take(&mut self.filled) {
             let Some(queue) = self.streams.get_mut(&consumer) else { continue };
             let granted = queue.hold_back(|offset| Some(self.engine.lease(offset)?.epoch));
             turn.waiting.extend(granted.map(Waiting::Granted));

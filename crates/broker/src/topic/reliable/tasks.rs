@@ -9,6 +9,7 @@ use super::super::message::Reply;
 use super::super::tasks::{Seen, SeenTask, TaskCall, Wanted};
 use super::ReliableTopic;
 use super::subscription::ReliableSubscription;
+use crate::Few;
 use crate::clock::Clock;
 use crate::topic::Mark;
 use danube_catalog::Tombstones;
@@ -94,7 +95,7 @@ impl ReliableTopic {
                 .is_some_and(|it| it.stale.is_empty())
         });
         let done = move |result: Result<_, _>| drop(reply.send(result.map(|_| names)));
-        self.progress.waiting.push(Waiting::Claimed(Box::new(done), Vec::new()));
+        self.progress.waiting.push(Waiting::Claimed(Box::new(done), Few::new()));
     }
 
     fn look(&self, now: Tick, wanted: &Wanted, name: &dyn Fn(ConsumerId) -> String) -> Seen {

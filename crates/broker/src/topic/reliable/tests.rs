@@ -352,7 +352,7 @@ async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
             signals: &signals,
             completions: &completions,
             steps: &mut steps,
-            waiting: &mut Vec::new(),
+            waiting: &mut crate::Few::new(),
             letters: &mut letters,
         };
         act(&mut known, turn);

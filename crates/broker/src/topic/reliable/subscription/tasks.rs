@@ -52,7 +52,7 @@ impl ReliableSubscription {
     ) {
         let before = std::mem::replace(&mut self.cancelled, cancelled.clone());
         for tombstone in cancelled.since(&before) {
-            let mut effects = std::mem::take(&mut self.effects);
+            let mut effects = super::EFFECTS.take();
             self.engine.step(turn.now, cancellation(turn.topic, &tombstone.root), &mut effects);
             let revoked = effects.iter().filter(|it| matches!(it, Effect::Revoke { .. }));
             tell(&tombstone.root, revoked.count() as u32);
