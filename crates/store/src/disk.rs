@@ -55,6 +55,14 @@ pub trait Disk: Send + Sync + 'static {
     /// As the file system says.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
+    /// Removes an empty directory. The default keeps it, which is always safe.
+    ///
+    /// # Errors
+    /// As the file system says.
+    fn remove_dir(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Paths of everything directly in `dir`, in no particular order.
     ///
     /// # Errors
@@ -232,6 +240,10 @@ impl Disk for OsDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_dir(dir)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {

@@ -59,6 +59,14 @@ pub enum OpenError {
         /// What this version reads.
         supported: u32,
     },
+    /// A log of format 3 cannot be migrated. The release that wrote it can still be started.
+    #[error("cannot migrate the log in {} from format 3, and it is unchanged: {reason}", dir.display())]
+    Migration {
+        /// The log directory.
+        dir: PathBuf,
+        /// The cause, and what to do.
+        reason: String,
+    },
     /// The checkpoint that the journal builds upon cannot be read in any copy. What is in the
     /// files of the log cannot be told from leftovers without it, nor how far subscriptions have come.
     #[error(

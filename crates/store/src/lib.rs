@@ -26,6 +26,7 @@
 //! | `ship` | cuts of the journal for another machine, and a log made of them | knows where they go |
 //! | `recover` | from files to topics at a start | |
 //! | `started` | which start of the process had the log open last | decides what follows |
+//! | `migrate` | converts a log of format 3 before it is opened | |
 //! | `doctor` | explains and repairs a stopped store | runs beside one |
 //! | `store` | handles and threads | |
 
@@ -40,6 +41,7 @@ mod format;
 #[doc(hidden)]
 pub mod fuzzing;
 mod journal;
+mod migrate;
 mod options;
 mod read;
 mod recover;
@@ -60,6 +62,7 @@ pub use error::{AppendError, CloseError, Damage, OpenError, ReadError, TendError
 pub use format::batch::{RecordBatch, RecordBatchBuilder};
 pub use format::frame::FRAME_PAYLOAD_MAX;
 pub use format::header::FORMAT_VERSION as JOURNAL_VERSION;
+pub use migrate::{MigrationProgress, migrate};
 pub use options::clock::{Clock, NoClock};
 pub use options::flush_times::{FLUSH_BOUNDS_US, FlushTimes};
 pub use options::tuning::Tuning;

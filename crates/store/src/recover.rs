@@ -13,12 +13,14 @@
 //! Law: no bytes make it panic, and nothing readable of a topic that is not stopped is lost.
 
 use crate::compact::Sealed;
-use crate::compact::checkpoint::{self, Checkpoint};
+use crate::compact::checkpoint::{self, Checkpoint, Copies};
 use crate::disk::Disk;
 use crate::error::{Damage, OpenError};
 use crate::format::frame::Tip;
 use crate::format::frame::mark;
-use crate::format::header::{FileHeader, file_path, journal_new_path, level_and_count};
+use crate::format::header::{
+    FORMAT_VERSION, FileHeader, file_path, journal_new_path, level_and_count,
+};
 use crate::options::RecoveryProgress;
 use crate::recover::listing::{Found, Listing, find};
 use crate::recover::secure::Unsecured;
@@ -80,8 +82,20 @@ pub(crate) fn recover(
 ) -> Result<Recovered, OpenError> {
     let copies = checkpoint::load(disk, dir)?;
     let from = copies.newest.as_ref().map_or(0, |checkpoint| checkpoint.journal_from);
-    let listing = find(disk, dir, from)?;
+    let listing = find(disk, dir, from, FORMAT_VERSION)?;
     listing.check(dir, &copies)?;
+    replay_journal(disk, dir, copies, listing, progress)
+}
+
+/// Replays the listed journal files on top of the newest checkpoint.
+pub(crate) fn replay_journal(
+    disk: &dyn Disk,
+    dir: &Path,
+    copies: Copies,
+    listing: Listing,
+    progress: &mut dyn FnMut(RecoveryProgress),
+) -> Result<Recovered, OpenError> {
+    let from = copies.newest.as_ref().map_or(0, |checkpoint| checkpoint.journal_from);
     let (checkpoint, safe_id) = (copies.newest, copies.safe_id);
     let Listing { journal: files, others, spares } = listing;
     let mut topics = restore(dir, checkpoint.as_ref(), &others);

@@ -203,6 +203,10 @@ impl Disk for AwayDisk {
         }
     }
 
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.disk.remove_dir(dir)
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
         let is_note = |path: &PathBuf| path.extension().is_some_and(|end| end == ENDING);
         let (notes, here): (Vec<_>, Vec<_>) = self.disk.list(dir)?.into_iter().partition(is_note);

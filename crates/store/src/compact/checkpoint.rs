@@ -150,7 +150,8 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Copies, OpenError> {
     Ok(copies)
 }
 
-fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+/// Reads a whole file.
+pub(crate) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open(path)?;
     let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     let filled = read_available(&*file, 0, &mut bytes)?;

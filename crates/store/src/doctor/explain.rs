@@ -7,6 +7,7 @@ use crate::error::OpenError;
 use crate::format::header::{
     FILE_HEADER_LEN, FileHeader, file_number, is_journal, is_spare, journal_new_path, reserve_path,
 };
+use crate::migrate::{SEGMENT_DIR, STAGING_DIR};
 use crate::recover::lock::LOCK_FILE;
 use crate::segment::read_directory;
 use crate::segment::scan::{Scan, Seen};
@@ -19,7 +20,8 @@ pub(crate) const QUARANTINE_DIR: &str = "quarantine";
 /// Every file in `dir`.
 pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<FileNote>, OpenError> {
     let mut paths = disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
-    paths.retain(|path| *path != dir.join(QUARANTINE_DIR));
+    let folders = [QUARANTINE_DIR, SEGMENT_DIR, STAGING_DIR].map(|name| dir.join(name));
+    paths.retain(|path| !folders.contains(path));
     paths.sort();
     let explain = |path: PathBuf| {
         let file = disk.open(&path);

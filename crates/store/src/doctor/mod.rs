@@ -11,12 +11,14 @@
 mod explain;
 mod look;
 mod repair;
+mod unmigrated;
 
 use crate::disk::Disk;
 use crate::error::{Damage, OpenError};
 use crate::format::extent::Extent;
 use crate::format::header::file_path;
 use crate::format::lineage::Whose;
+use crate::migrate::{LogFormat, detect};
 use crate::recover::lock::DirLock;
 use crate::recover::{Recovered, recover};
 use crate::segment::{Flaw, OpenExtent};
@@ -126,27 +128,48 @@ struct Findings {
     whole: BTreeMap<TopicId, Vec<Extent>>,
 }
 
+impl Findings {
+    /// Findings that a repair cannot continue from.
+    fn unrecovered(report: Report) -> Findings {
+        Findings { report, recovered: None, whole: BTreeMap::new() }
+    }
+}
+
 fn look_at(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Findings, OpenError> {
     let look = LookOnly(Arc::clone(disk));
     let mut report = Report { files: explain::files(&look, dir)?, ..Report::default() };
     report.problems.extend(explain::odd_files(&look, dir)?);
-    let mut whole = BTreeMap::new();
-    let recovered = match recover(&look, dir, &mut |_| {}) {
-        Ok(recovered) => recovered,
-        Err(error @ (OpenError::Io { .. } | OpenError::Locked { .. })) => return Err(error),
+    let findings = match detect(&look, dir)? {
+        LogFormat::Format3 => unmigrated::examine_format3(&look, dir, report.clone()),
+        LogFormat::Committed => return Ok(unmigrated::examine_committed(dir, report)),
+        LogFormat::Current => recover(&look, dir, &mut |_| {})
+            .and_then(|recovered| recovery_findings(&look, dir, recovered, report.clone())),
+    };
+    match findings {
+        Ok(_) | Err(OpenError::Io { .. } | OpenError::Locked { .. }) => findings,
         Err(error) => {
             let means = "the store does not open; no topic can be used".to_owned();
             let (path, what) = (path_of(&error, dir), error.to_string());
             report.problems.push(damage(path, None, what, means, Vec::new()));
-            return Ok(Findings { report, recovered: None, whole });
+            Ok(Findings::unrecovered(report))
         }
-    };
+    }
+}
+
+/// Adds to `report` the topics and the damage that recovery found, and reads their sealed files.
+fn recovery_findings(
+    disk: &dyn Disk,
+    dir: &Path,
+    recovered: Recovered,
+    mut report: Report,
+) -> Result<Findings, OpenError> {
+    let mut whole = BTreeMap::new();
     for (id, state) in &recovered.topics {
         let known = report.problems.len();
         let mut extents = Vec::new();
         for extent in &state.extents {
             let whose = Whose { topic: *id, lineage: state.lineage.clone() };
-            let (flaws, holds) = salvage(&look, dir, whose, extent)?;
+            let (flaws, holds) = salvage(disk, dir, whose, extent)?;
             let path = file_path(dir, extent.file);
             report.problems.extend(flaws.into_iter().map(|flaw| problem(&path, *id, flaw)));
             extents.extend(holds);
@@ -203,7 +226,7 @@ fn note(id: TopicId, state: &TopicState) -> TopicNote {
 
 fn path_of(error: &OpenError, dir: &Path) -> PathBuf {
     match error {
-        OpenError::Locked { dir } => dir.clone(),
+        OpenError::Locked { dir } | OpenError::Migration { dir, .. } => dir.clone(),
         OpenError::Io { path, .. }
         | OpenError::Version { path, .. }
         | OpenError::Checkpoint { path, .. }

@@ -14,6 +14,7 @@ use crate::error::OpenError;
 use crate::format::directory::Directory;
 use crate::format::extent::{Batch, Part};
 use crate::format::header::file_path;
+use crate::migrate::{LogFormat, OnDamage, detect, migrate_locked};
 use crate::recover::Recovered;
 use crate::recover::lock::DirLock;
 use std::collections::BTreeMap;
@@ -50,7 +51,16 @@ pub fn repair(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Repaired, OpenError> {
     let (done, left, kept) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut surgery = Surgery { disk: &**disk, dir, done, left, kept, checkpoint: 0 };
     let operated = (|| {
-        if surgery.checkpoints(&before)? {
+        match detect(&**disk, dir)? {
+            LogFormat::Current => {}
+            // The next start migrates it. Until then the release that wrote it can be started again.
+            LogFormat::Format3 if before.is_healthy() => return Ok(()),
+            LogFormat::Format3 | LogFormat::Committed => {
+                surgery.migrate(&before)?;
+                findings = look_at(disk, dir)?;
+            }
+        }
+        if surgery.checkpoints(&findings.report)? {
             // What a new checkpoint names could not be looked at before.
             findings = look_at(disk, dir)?;
             let known = before.problems.clone();
@@ -89,6 +99,20 @@ impl Surgery<'_> {
         checkpoint::store(self.disk, self.dir, checkpoint)
             .map_err(|error| self.fail("write the checkpoint into", self.dir, &error))?;
         self.done.push(format!("wrote checkpoint {}", checkpoint.id));
+        Ok(())
+    }
+
+    /// Quarantines the damaged files of a format 3 log, and migrates everything that is readable.
+    fn migrate(&mut self, report: &Report) -> Result<(), OpenError> {
+        for problem in report.problems.iter().filter(|problem| problem.is_damage) {
+            if problem.path != self.dir && self.is_there(&problem.path)? {
+                self.keep(&problem.path)?;
+            }
+        }
+        // The migration deletes the originals, so a later failure must not take these copies back.
+        self.kept.clear();
+        migrate_locked(self.disk, self.dir, OnDamage::Salvage, &mut |_| {})?;
+        self.done.push("migrated all readable messages from format 3".to_owned());
         Ok(())
     }
 

@@ -140,26 +140,7 @@ fn decode_topic(input: &mut Input<'_>) -> Option<(TopicId, TopicPoint)> {
         gaps.push((input.u64()?, input.u64()?));
     }
     let rises = rises && gaps.iter().all(|(first, end)| first < end);
-    let mut progress = BTreeMap::new();
-    for _ in 0..input.u32()? {
-        let (subscription, anchored) = (SubscriptionId(input.u32()?), input.flag()?);
-        let (count, len) = (input.u32()?, input.u32()?);
-        let records = step::decode(input.bytes(len as usize)?, count)?;
-        let mut tracked = Tracked { progress: Progress::default(), anchored };
-        records.iter().for_each(|record| tracked.progress.apply(&record.step));
-        progress.insert(subscription, tracked);
-    }
-    let mut sequences = Sequences::default();
-    for _ in 0..input.u32()? {
-        let producer = ProducerId(input.u64()?);
-        let (epoch, last) = (u32::try_from(input.u64()?).ok()?, input.u64()?);
-        let mut runs = Vec::new();
-        for _ in 0..input.u64()? {
-            let (first_sequence, first_offset) = (input.u64()?, Offset(input.u64()?));
-            runs.push(Run { first_sequence, first_offset, count: input.u64()? });
-        }
-        sequences.import(producer, epoch, last, runs);
-    }
+    let (progress, sequences) = (decode_progress(input)?, decode_sequences(input)?);
     let (tail_lost, synced_mode) = (flags & TAIL_LOST != 0, flags & SYNCED_MODE != 0);
     let point = TopicPoint {
         epoch,
@@ -171,9 +152,39 @@ fn decode_topic(input: &mut Input<'_>) -> Option<(TopicId, TopicPoint)> {
         extents,
         gaps,
         lineage,
-        progress: progress.into_iter().collect(),
+        progress,
         sequences,
         damage,
     };
     rises.then_some((id, point))
+}
+
+/// Decodes the progress of a topic's subscriptions.
+pub(crate) fn decode_progress(input: &mut Input<'_>) -> Option<Vec<(SubscriptionId, Tracked)>> {
+    let mut progress = BTreeMap::new();
+    for _ in 0..input.u32()? {
+        let (subscription, anchored) = (SubscriptionId(input.u32()?), input.flag()?);
+        let (count, len) = (input.u32()?, input.u32()?);
+        let records = step::decode(input.bytes(len as usize)?, count)?;
+        let mut tracked = Tracked { progress: Progress::default(), anchored };
+        records.iter().for_each(|record| tracked.progress.apply(&record.step));
+        progress.insert(subscription, tracked);
+    }
+    Some(progress.into_iter().collect())
+}
+
+/// Decodes the sequence numbers of a topic's producers.
+pub(crate) fn decode_sequences(input: &mut Input<'_>) -> Option<Sequences> {
+    let mut sequences = Sequences::default();
+    for _ in 0..input.u32()? {
+        let producer = ProducerId(input.u64()?);
+        let (epoch, last) = (u32::try_from(input.u64()?).ok()?, input.u64()?);
+        let mut runs = Vec::new();
+        for _ in 0..input.u64()? {
+            let (first_sequence, first_offset) = (input.u64()?, Offset(input.u64()?));
+            runs.push(Run { first_sequence, first_offset, count: input.u64()? });
+        }
+        sequences.import(producer, epoch, last, runs);
+    }
+    Some(sequences)
 }

@@ -6,8 +6,8 @@ use crate::compact::checkpoint::{self, COPIES, Copies};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::header::{
-    FILE_HEADER_LEN, FORMAT_VERSION, FileHeader, file_number, is_journal, is_spare,
-    journal_copy_path, journal_new_path,
+    FILE_HEADER_LEN, FileHeader, file_number, is_journal, is_spare, journal_copy_path,
+    journal_new_path,
 };
 use crate::segment::scan::Scan;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +38,14 @@ pub(crate) struct Listing {
     pub spares: Vec<PathBuf>,
 }
 
-/// Lists the files, and reads the headers of journal files from `from` on.
-pub(crate) fn find(disk: &dyn Disk, dir: &Path, from: u64) -> Result<Listing, OpenError> {
+/// Lists the files, and reads the headers of journal files from `from` on, which must have the
+/// format `expected`.
+pub(crate) fn find(
+    disk: &dyn Disk,
+    dir: &Path,
+    from: u64,
+    expected: u16,
+) -> Result<Listing, OpenError> {
     let paths = disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let copies = (0..COPIES).map(|copy| checkpoint::new_path(dir, copy));
     let mut temporary: Vec<PathBuf> = copies.chain([journal_copy_path(dir)]).collect();
@@ -61,8 +67,8 @@ pub(crate) fn find(disk: &dyn Disk, dir: &Path, from: u64) -> Result<Listing, Op
         let first = scan.bytes(0, FILE_HEADER_LEN).map_err(fail)?;
         let header = first.first_chunk().and_then(FileHeader::decode);
         if let Some(FileHeader { version, sequence: said, .. }) = header {
-            if version != FORMAT_VERSION {
-                let (version, supported) = (version.into(), FORMAT_VERSION.into());
+            if version != expected {
+                let (version, supported) = (version.into(), expected.into());
                 return Err(OpenError::Version { path, version, supported });
             }
             if said != sequence {
@@ -74,7 +80,7 @@ pub(crate) fn find(disk: &dyn Disk, dir: &Path, from: u64) -> Result<Listing, Op
     let temporary = journal_new_path(dir);
     if paths.contains(&temporary) {
         let fail = |error| OpenError::io("read", &temporary, &error);
-        match unnamed(disk, &temporary, journal.last()).map_err(fail)? {
+        match unnamed(disk, &temporary, journal.last(), expected).map_err(fail)? {
             Some(found) => journal.push(found),
             None => remove(disk, &temporary),
         }
@@ -115,11 +121,16 @@ fn remove(disk: &dyn Disk, temporary: &Path) {
 /// The file that was written to when the process died, and had no name because the one before it
 /// was not durable. It counts only if it follows on `last` and the machine has kept running: then
 /// the kernel has all of both.
-fn unnamed(disk: &dyn Disk, path: &Path, last: Option<&Found>) -> io::Result<Option<Found>> {
+fn unnamed(
+    disk: &dyn Disk,
+    path: &Path,
+    last: Option<&Found>,
+    version: u16,
+) -> io::Result<Option<Found>> {
     let mut scan = Scan::new(disk.open(path)?, 0)?;
     let header = scan.bytes(0, FILE_HEADER_LEN)?.first_chunk().and_then(FileHeader::decode);
     let (Some(header), Some(last)) = (header, last) else { return Ok(None) };
-    let follows = header.version == FORMAT_VERSION
+    let follows = header.version == version
         && header.sequence == last.sequence.saturating_add(1)
         && disk.boot_id() == Some(header.boot);
     let (sequence, len) = (header.sequence, scan.len());

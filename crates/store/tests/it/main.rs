@@ -3,6 +3,7 @@
 mod corpus;
 mod failed_sync;
 mod full_disk;
+mod migration;
 mod modules;
 mod power_loss;
 mod sim;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const ORDER: [&str; 16] = [
+const ORDER: [&str; 17] = [
     "error", "options", "sync", "disk", "format", "topic", "shared", "journal", "segment", "read",
-    "compact", "ship", "recover", "started", "doctor", "store",
+    "compact", "ship", "recover", "started", "migrate", "doctor", "store",
 ];
 
 /// Modules that the code in `path`, a file or a folder, names, without its tests.

@@ -12,7 +12,7 @@ use crate::error::OpenError;
 use crate::format::directory::{Directory, TopicPoint};
 use crate::format::extent::{Batch, Extent, Part};
 use crate::format::frame::{FrameHeader, FrameKind};
-use crate::format::header::{FILE_HEADER_LEN, file_path, is_journal};
+use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, file_path, is_journal};
 use crate::recover::listing::find;
 use crate::segment::read_directory;
 use crate::segment::scan::Scan;
@@ -52,7 +52,7 @@ impl Surgery<'_> {
     }
 
     fn rebuild(&mut self, loaded: &Copies) -> Result<(), OpenError> {
-        let listing = find(self.disk, self.dir, 0)?;
+        let listing = find(self.disk, self.dir, 0, FORMAT_VERSION)?;
         let needed = match listing.check(self.dir, loaded) {
             Err(OpenError::Checkpoint { needed, .. }) => needed,
             Err(error) => return Err(error),

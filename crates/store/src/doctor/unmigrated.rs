@@ -1,0 +1,46 @@
+//! The doctor's work on a log that is not migrated yet.
+
+use super::{Findings, Problem, Report, problem, recovery_findings};
+use crate::disk::Disk;
+use crate::error::OpenError;
+use crate::migrate::{OldLog, SegmentFlaw};
+use std::path::Path;
+
+/// Examines the journal and every segment of a format 3 log. `disk` refuses changes.
+pub(super) fn examine_format3(
+    disk: &dyn Disk,
+    dir: &Path,
+    mut report: Report,
+) -> Result<Findings, OpenError> {
+    let old = OldLog::open(disk, dir)?;
+    let needed = old.bytes().div_ceil(1 << 20);
+    let means = format!("the next start migrates it, which needs about {needed} MiB of free space");
+    report.problems.push(note(dir, "the log has format 3", means));
+    for segment in &old.segments {
+        for SegmentFlaw { topic, path, flaw } in old.read_segment(disk, segment, &mut |_| Ok(()))? {
+            report.problems.push(problem(&path, topic, flaw));
+        }
+    }
+    let mut report = recovery_findings(disk, dir, old.recovered, report)?.report;
+    for segments in old.segments.chunk_by(|a, b| a.topic == b.topic) {
+        let found = report.topics.binary_search_by_key(&segments[0].topic, |topic| topic.id);
+        if let Ok(at) = found {
+            report.topics[at].start = segments[0].offsets.start;
+            report.topics[at].segments = segments.len();
+        }
+    }
+    Ok(Findings::unrecovered(report))
+}
+
+/// Reports a committed migration whose files are not all in place.
+pub(super) fn examine_committed(dir: &Path, mut report: Report) -> Findings {
+    let means =
+        "the next start completes it; until then the messages cannot be examined".to_owned();
+    report.problems.push(note(dir, "a migration from format 3 was interrupted", means));
+    Findings::unrecovered(report)
+}
+
+fn note(dir: &Path, what: &str, means: String) -> Problem {
+    let (path, what) = (dir.to_path_buf(), what.to_owned());
+    Problem { path, position: None, what, means, lost: Vec::new(), is_damage: false }
+}

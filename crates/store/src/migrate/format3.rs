@@ -1,0 +1,392 @@
+//! The reader of log format 3. No other module knows that format; `docs/formats/format-3.md` has its layout.
+//!
+//! Format 3 has the frames of today's journal, so the current recovery replays its journal files. Its
+//! checkpoint differs, and it keeps older messages in one segment file for each topic.
+
+use super::{if_present, list, read};
+use crate::compact::checkpoint::{self, COPIES, Checkpoint, Copies};
+use crate::disk::{Disk, DiskFile, read_new_available};
+use crate::error::OpenError;
+use crate::format::batch::RecordBatch;
+use crate::format::directory::{self, Directory, TopicPoint};
+use crate::format::extras;
+use crate::format::frame::{FRAME_PAYLOAD_MAX, FrameKind};
+use crate::format::header::{FILE_HEADER_LEN, FileHeader, file_number, file_path};
+use crate::format::input::Input;
+use crate::recover::listing::find;
+use crate::recover::{Recovered, replay_journal};
+use crate::segment::scan::{Scan, Seen};
+use crate::segment::{Flaw, Messages};
+use crate::started;
+use bytes::Bytes;
+use danube_core::TopicId;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Format version in journal headers and checkpoints.
+const VERSION: u16 = 3;
+/// Directory of the segment files, inside the log directory.
+pub(crate) const SEGMENT_DIR: &str = "segments";
+/// Length of the header of a checkpoint, and of a segment.
+const HEADER_LEN: usize = 64;
+const BLOCK_HEADER_LEN: usize = 32;
+
+/// A format 3 log, with its journal replayed.
+pub(crate) struct OldLog {
+    pub dir: PathBuf,
+    /// The old checkpoint in today's terms, without extents. An empty one if the log has none.
+    pub checkpoint: Checkpoint,
+    /// Segments of the topics that still exist, by topic and offset.
+    pub segments: Vec<Segment>,
+    /// The journal files that count, with their lengths.
+    pub journal: Vec<(PathBuf, u64)>,
+    /// The state of all topics after the journal, without the messages in segments.
+    pub recovered: Recovered,
+}
+
+/// One topic's messages outside the journal, as the checkpoint lists them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Segment {
+    pub topic: TopicId,
+    /// From the first message to one past the last. Offsets between them may have no message.
+    pub offsets: Range<u64>,
+    pub records: u64,
+    pub bytes: u64,
+    generation: u64,
+    /// Sequence of the journal file that holds the messages, if the segment is only an index of it.
+    journal: Option<u64>,
+}
+
+#[cfg(test)]
+impl Segment {
+    pub(super) fn of_size(bytes: u64) -> Segment {
+        Segment {
+            topic: TopicId(1),
+            offsets: 0..1,
+            records: 1,
+            bytes,
+            generation: 1,
+            journal: None,
+        }
+    }
+}
+
+/// Messages of a segment that cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SegmentFlaw {
+    pub topic: TopicId,
+    pub path: PathBuf,
+    pub flaw: Flaw,
+}
+
+/// Returns whether `dir`, which contains `paths`, holds a format 3 log. Reads only file headers.
+pub(super) fn is_format3(
+    disk: &dyn Disk,
+    dir: &Path,
+    paths: &[PathBuf],
+) -> Result<bool, OpenError> {
+    let header = |path: &Path| {
+        let bytes = disk.open(path).and_then(|file| read_new_available(&*file, 0, HEADER_LEN));
+        let bytes = if_present(bytes).map_err(|error| OpenError::io("read", path, &error))?;
+        Ok(bytes.unwrap_or_default())
+    };
+    for copy in 0..COPIES {
+        if let Some((version, _)) = checkpoint::decode(&header(&checkpoint::path(dir, copy))?) {
+            return Ok(version == u32::from(VERSION));
+        }
+    }
+    for path in paths.iter().filter(|path| file_number(path).is_some()) {
+        if let Some(header) = header(path)?.first_chunk().and_then(FileHeader::decode) {
+            return Ok(header.version == VERSION);
+        }
+    }
+    // No file has a version. Format 3 always made its segment directory, and had no start marker.
+    Ok(paths.contains(&dir.join(SEGMENT_DIR)) && !paths.contains(&started::path(dir)))
+}
+
+/// Returns whether a file in the segment directory belongs to the log.
+pub(super) fn is_segment_file(path: &Path) -> bool {
+    path.extension().is_some_and(|end| end == "seg" || end == "frames" || end == "new")
+}
+
+impl OldLog {
+    /// Reads the checkpoint and replays the journal. Like any start, it removes unfinished temporary files.
+    pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<OldLog, OpenError> {
+        let mut stored = Vec::new();
+        for copy in 0..COPIES {
+            let bytes = read(disk, &checkpoint::path(dir, copy))?;
+            stored.extend(bytes.and_then(|bytes| decode_checkpoint(&bytes)));
+        }
+        let (newest, segments) = stored.into_iter().max_by_key(|(found, _)| found.id).unzip();
+        let from = newest.as_ref().map_or(0, |checkpoint| checkpoint.journal_from);
+        let refuse = |reason: String| OpenError::Migration { dir: dir.to_path_buf(), reason };
+        let listing = find(disk, dir, from, VERSION).map_err(|error| match error {
+            OpenError::Version { path, version, .. } => refuse(format!(
+                "{} has format {version}, so files of two logs are mixed; restore a backup into an \
+                 empty directory",
+                path.display()
+            )),
+            other => other,
+        })?;
+        let copies = Copies { newest, ..Copies::default() };
+        let has_only_segments = copies.newest.is_none()
+            && listing.journal.is_empty()
+            && list(disk, &dir.join(SEGMENT_DIR))?.iter().any(|path| is_segment_file(path));
+        if has_only_segments || listing.check(dir, &copies).is_err() {
+            return Err(refuse(
+                "both copies of its checkpoint are missing, damaged or outdated; restore checkpoint.1 \
+                 from a backup, or run `danube doctor --repair` of the release that wrote the log"
+                    .to_owned(),
+            ));
+        }
+        let first_header = listing.journal.first().and_then(|file| file.header);
+        let checkpoint = copies.newest.unwrap_or_else(|| Checkpoint {
+            id: 1,
+            incarnation: 0,
+            journal_from: 0,
+            journal_lsn: first_header.map_or(0, |header| header.start_lsn),
+            files: Default::default(),
+            topics: Directory::new(),
+        });
+        let journal = listing.journal.iter().map(|file| (file.path.clone(), file.len)).collect();
+        // With both copies counted as intact, recovery writes no checkpoint.
+        let copies =
+            Copies { safe_id: checkpoint.id, newest: Some(checkpoint.clone()), damaged: None };
+        let recovered = replay_journal(disk, dir, copies, listing, &mut |_| {})?;
+        // Format 3 deleted the segments of a deleted topic before it wrote the next checkpoint.
+        let mut segments = segments.unwrap_or_default();
+        segments.retain(|segment| recovered.topics.contains_key(&segment.topic));
+        Ok(OldLog { dir: dir.to_path_buf(), checkpoint, segments, journal, recovered })
+    }
+
+    /// Returns the bytes that a migration copies.
+    pub(crate) fn bytes(&self) -> u64 {
+        let segments = self.segments.iter().map(|segment| segment.bytes);
+        segments.chain(self.journal.iter().map(|(_, len)| *len)).fold(0, u64::saturating_add)
+    }
+
+    /// Passes every intact message of `segment` to `take`, in order, and returns what is missing.
+    ///
+    /// Indexes and footers are not read: each block and frame has checksums of its own, and the
+    /// checkpoint says how many messages there must be.
+    pub(crate) fn read_segment(
+        &self,
+        disk: &dyn Disk,
+        segment: &Segment,
+        take: &mut dyn FnMut(Messages) -> Result<(), OpenError>,
+    ) -> Result<Vec<SegmentFlaw>, OpenError> {
+        let (path, file) = self.open_segment(disk, segment)?;
+        let flaw = |position, what, lost| SegmentFlaw {
+            topic: segment.topic,
+            path: path.clone(),
+            flaw: Flaw { position, what, lost },
+        };
+        let Some(file) = file else {
+            return Ok(vec![flaw(0, "the file is missing", segment.offsets.clone())]);
+        };
+        let failed = |error| OpenError::io("read", &path, &error);
+        let mut scan = Scan::new(file, segment.journal.unwrap_or(0)).map_err(failed)?;
+        let what = "the segment's data does not match its checksums";
+        let (mut flaws, mut damaged_at) = (Vec::new(), None);
+        let (mut next, mut records) = (segment.offsets.start, 0);
+        let mut position = FILE_HEADER_LEN as u64;
+        while position < scan.len() && next < segment.offsets.end {
+            let wanted = next..segment.offsets.end;
+            let read = match segment.journal {
+                None => read_block(&mut scan, segment, position, &wanted),
+                Some(_) => read_frame(&mut scan, segment, position, &wanted),
+            };
+            let (entry, following) = read.map_err(failed)?;
+            match entry {
+                Entry::Unrelated => {}
+                Entry::Damaged => drop(damaged_at.get_or_insert(position)),
+                Entry::Messages(messages) => {
+                    if let Some(at) = damaged_at.take().filter(|_| next < messages.first) {
+                        flaws.push(flaw(at, what, next..messages.first));
+                    }
+                    let count = messages.batch.len() as u64;
+                    (next, records) = (messages.first.saturating_add(count), records + count);
+                    take(messages)?;
+                }
+            }
+            position = following;
+        }
+        if records == segment.records {
+            return Ok(Vec::new());
+        }
+        if next < segment.offsets.end || flaws.is_empty() {
+            flaws.push(flaw(damaged_at.unwrap_or(position), what, next..segment.offsets.end));
+        }
+        Ok(flaws)
+    }
+
+    /// Opens the file that holds the messages of `segment`; `None` if it is missing.
+    fn open_segment(
+        &self,
+        disk: &dyn Disk,
+        segment: &Segment,
+    ) -> Result<(PathBuf, Option<Arc<dyn DiskFile>>), OpenError> {
+        let Segment { topic, offsets, generation, journal, .. } = segment;
+        let name = match journal {
+            None => format!("{:010}-{:020}-{generation:020}.seg", topic.0, offsets.start),
+            Some(sequence) => format!("{sequence:020}.frames"),
+        };
+        let usual = self.dir.join(SEGMENT_DIR).join(name);
+        // A journal file was moved to the segment directory only after the checkpoint that names it.
+        let unmoved = journal.map(|sequence| file_path(&self.dir, sequence));
+        for path in [Some(usual.clone()), unmoved].into_iter().flatten() {
+            let opened = if_present(disk.open(&path));
+            if let Some(file) = opened.map_err(|error| OpenError::io("read", &path, &error))? {
+                return Ok((path, Some(file)));
+            }
+        }
+        Ok((usual, None))
+    }
+}
+
+/// What a position in a segment's file holds.
+enum Entry {
+    Messages(Messages),
+    /// A frame of another topic or kind.
+    Unrelated,
+    Damaged,
+}
+
+/// Reads the block at `position`, and returns it with the next position to try.
+fn read_block(
+    scan: &mut Scan,
+    segment: &Segment,
+    position: u64,
+    wanted: &Range<u64>,
+) -> io::Result<(Entry, u64)> {
+    let header = BlockHeader::decode(scan.bytes(position, BLOCK_HEADER_LEN)?, segment, wanted);
+    let Some(BlockHeader { payload_crc, payload_len, count, first, time }) = header else {
+        // Blocks have no magic number, so the next one is searched for byte by byte.
+        return Ok((Entry::Damaged, position + 1));
+    };
+    let payload_at = position + BLOCK_HEADER_LEN as u64;
+    let payload = Bytes::copy_from_slice(scan.bytes(payload_at, payload_len as usize)?);
+    let is_intact = crc32c::crc32c(&payload) == payload_crc;
+    let batch = RecordBatch::parse(payload, 0, count, payload_crc).filter(|_| is_intact);
+    let messages = batch.map(|batch| Messages { position, first, time, batch });
+    Ok((messages.map_or(Entry::Damaged, Entry::Messages), payload_at + u64::from(payload_len)))
+}
+
+/// Reads the journal frame at `position`, and returns it with the next position to try.
+fn read_frame(
+    scan: &mut Scan,
+    segment: &Segment,
+    position: u64,
+    wanted: &Range<u64>,
+) -> io::Result<(Entry, u64)> {
+    let Some(header) = scan.header(position)? else {
+        return Ok((Entry::Damaged, scan.next_frame(position + 1)?.unwrap_or(u64::MAX)));
+    };
+    let following = position + header.frame_len();
+    let is_wanted = header.kind == FrameKind::Messages
+        && header.topic == segment.topic.0
+        && wanted.contains(&header.first);
+    if !is_wanted {
+        return Ok((Entry::Unrelated, following));
+    }
+    let Seen::Frame(_, payload) = scan.see(position)? else {
+        return Ok((Entry::Damaged, following));
+    };
+    let payload = Bytes::copy_from_slice(payload);
+    let front = if header.extras { extras::front_len(&payload) } else { Some(0) };
+    let batch = front
+        .and_then(|front| RecordBatch::parse(payload, front, header.count, header.payload_crc));
+    let (first, time) = (header.first, header.time);
+    let messages = batch.map(|batch| Messages { position, first, time, batch });
+    Ok((messages.map_or(Entry::Damaged, Entry::Messages), following))
+}
+
+struct BlockHeader {
+    payload_crc: u32,
+    payload_len: u32,
+    count: u32,
+    first: u64,
+    time: u64,
+}
+
+impl BlockHeader {
+    /// Decodes an intact header of a block of `segment` that begins at one of the `wanted` offsets.
+    fn decode(bytes: &[u8], segment: &Segment, wanted: &Range<u64>) -> Option<BlockHeader> {
+        let mut input = Input(bytes);
+        let crc = input.u32()?;
+        let header = BlockHeader {
+            payload_crc: input.u32()?,
+            payload_len: input.u32()?,
+            count: input.u32()?,
+            first: input.u64()?,
+            time: input.u64()?,
+        };
+        if !wanted.contains(&header.first) || header.payload_len as usize > FRAME_PAYLOAD_MAX {
+            return None;
+        }
+        let seed = crc32c::crc32c(&segment.topic.0.to_le_bytes());
+        let seed = crc32c::crc32c_append(seed, &segment.offsets.start.to_le_bytes());
+        let seed = crc32c::crc32c_append(seed, &segment.generation.to_le_bytes());
+        (crc == crc32c::crc32c_append(seed, &bytes[4..])).then_some(header)
+    }
+}
+
+/// Decodes an intact format 3 checkpoint.
+fn decode_checkpoint(bytes: &[u8]) -> Option<(Checkpoint, Vec<Segment>)> {
+    let (header, body) = bytes.split_at_checked(HEADER_LEN)?;
+    // The header has today's layout; this checks its magic number and checksum.
+    checkpoint::decode(header).filter(|(version, _)| *version == u32::from(VERSION))?;
+    let mut header = Input(&header[16..]);
+    let (id, journal_from, journal_lsn) = (header.u64()?, header.u64()?, header.u64()?);
+    let (incarnation, topic_count) = (header.u32()?, header.u32()?);
+    if header.u64()? != body.len() as u64 || header.u32()? != crc32c::crc32c(body) {
+        return None;
+    }
+    let mut input = Input(body);
+    let (mut topics, mut segments) = (Directory::new(), Vec::new());
+    for _ in 0..topic_count {
+        let topic = TopicId(input.u32()?);
+        topics.insert(topic, decode_topic(&mut input, topic, &mut segments)?);
+    }
+    let files = Default::default();
+    let checkpoint = Checkpoint { id, incarnation, journal_from, journal_lsn, files, topics };
+    input.0.is_empty().then_some((checkpoint, segments))
+}
+
+fn decode_topic(
+    input: &mut Input<'_>,
+    topic: TopicId,
+    segments: &mut Vec<Segment>,
+) -> Option<TopicPoint> {
+    const TAIL_LOST: u8 = 1;
+    const SYNCED_MODE: u8 = 2;
+    const DAMAGED: u8 = 4;
+    let epoch = input.u32()?;
+    let (sealed, offset_min, time) = (input.u64()?, input.u64()?, input.u64()?);
+    let flags = input.u8()?;
+    let damage = match flags & DAMAGED {
+        0 => None,
+        _ => Some((input.text()?, input.u64()?, input.text()?)),
+    };
+    for _ in 0..input.u32()? {
+        let offsets = input.u64()?..input.u64()?;
+        let (generation, bytes, records) = (input.u64()?, input.u64()?, input.u64()?);
+        let (_first_time, _last_time) = (input.u64()?, input.u64()?);
+        let journal = Some(input.u64()?).filter(|sequence| *sequence != u64::MAX);
+        segments.push(Segment { topic, offsets, records, bytes, generation, journal });
+    }
+    Some(TopicPoint {
+        epoch,
+        sealed,
+        offset_min,
+        time,
+        tail_lost: flags & TAIL_LOST != 0,
+        synced_mode: flags & SYNCED_MODE != 0,
+        damage,
+        progress: directory::decode_progress(input)?,
+        sequences: directory::decode_sequences(input)?,
+        ..TopicPoint::default()
+    })
+}
