@@ -94,7 +94,8 @@ pub fn text(message: &Printed, decoded: Option<&Decoded>) -> String {
 
 /// The keys `topic`, `offset`, `routing_key`, `attributes`, `publish_time`, `producer_name`, `payload` and
 /// `encoding`, which is `text` or `base64`, or the type of the schema that decoded it: then `payload`
-/// is no text but what it says. With a schema, `schema_id` and `schema_version` as well.
+/// is no text but what it says. With a schema, `schema_id` and `schema_version` as well. `key` and `producer`
+/// are the earlier names of `routing_key` and `producer_name`.
 pub fn json(message: &Printed, decoded: Option<&Decoded>) -> Value {
     let (payload, encoding) = match decoded {
         Some(decoded) => (decoded.value.clone(), decoded.kind.as_str()),
@@ -107,9 +108,11 @@ pub fn json(message: &Printed, decoded: Option<&Decoded>) -> Value {
         "topic": message.topic,
         "offset": message.offset,
         "routing_key": message.key,
+        "key": message.key,
         "attributes": message.attributes,
         "publish_time": message.publish_time,
         "producer_name": message.producer,
+        "producer": message.producer,
         "payload": payload,
         "encoding": encoding,
     });
@@ -153,8 +156,8 @@ mod tests {
 
     #[test]
     fn json_loses_nothing() {
-        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"text","offset":7,"payload":"two\nlines","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(b"two\nlines"), None).to_string());
-        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"base64","offset":7,"payload":"/wA=","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(&[0xff, 0x00]), None).to_string());
+        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"text","key":"user-1","offset":7,"payload":"two\nlines","producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(b"two\nlines"), None).to_string());
+        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"base64","key":"user-1","offset":7,"payload":"/wA=","producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(&[0xff, 0x00]), None).to_string());
     }
 
     #[test]
@@ -163,6 +166,6 @@ mod tests {
             Decoded { kind: danube_schema::SchemaType::Avro, value: json!({"a": "x\ny"}) };
         let tagged = Printed { schema: Some((3, Some(2))), ..message(b"\x06") };
         expect![[r#"offset=7 topic=/default/t-part-0 key=user-1 attributes=a:1,b:x\ny payload.avro={"a":"x\ny"}"#]].assert_eq(&text(&tagged, Some(&decoded)));
-        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"avro","offset":7,"payload":{"a":"x\ny"},"producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","schema_id":3,"schema_version":2,"topic":"/default/t-part-0"}"#]].assert_eq(&json(&tagged, Some(&decoded)).to_string());
+        expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"avro","key":"user-1","offset":7,"payload":{"a":"x\ny"},"producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","schema_id":3,"schema_version":2,"topic":"/default/t-part-0"}"#]].assert_eq(&json(&tagged, Some(&decoded)).to_string());
     }
 }

@@ -116,7 +116,7 @@ impl Context {
 struct Shown {
     current: Option<String>,
     #[serde(flatten)]
-    context: Option<Context>,
+    context: Context,
 }
 
 /// `$DANUBE_CONTEXT_FILE`, else `danube/contexts.yml` where the user's configuration is.
@@ -203,7 +203,10 @@ pub(super) fn run(arguments: Arguments, security: Security, format: Format) -> R
                 (Some(name), Some(context)) => format!("{name}  {}", context.endpoint),
                 _ => "no context is current".to_owned(),
             };
-            let data = json!(Shown { current: contexts.current, context });
+            let data = match context {
+                Some(context) => json!(Shown { current: contexts.current, context }),
+                None => json!({ "current": null, "endpoint": null }),
+            };
             return output::print(format, &data, &text);
         }
         Verb::Set { name, url } => {

@@ -57,6 +57,9 @@ pub(super) fn templates() -> Vec<ResourceTemplate> {
     vec![
         ResourceTemplate::new(format!("{TOPICS}/{{namespace}}/{{+topic}}"), "topic")
             .with_mime_type("application/json"),
+        // The earlier spelling, for clients that look a template up by its text.
+        ResourceTemplate::new(format!("{TOPICS}/{{namespace}}/{{topic}}"), "topic without slashes")
+            .with_mime_type("application/json"),
         ResourceTemplate::new(format!("{MANIFESTS}{{namespace}}"), "manifest")
             .with_mime_type("application/yaml"),
     ]

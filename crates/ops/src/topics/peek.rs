@@ -52,10 +52,14 @@ struct Message {
     topic: String,
     offset: u64,
     routing_key: Option<String>,
+    /// The same as `routing_key`, under its earlier name.
+    key: Option<String>,
     attributes: BTreeMap<String, String>,
     /// By the producer's clock, in milliseconds since 1970.
     publish_time: u64,
     producer_name: String,
+    /// The same as `producer_name`, under its earlier name.
+    producer: String,
     schema_id: Option<u64>,
     schema_version: Option<u32>,
     /// Bytes of the payload.
@@ -106,10 +110,12 @@ impl From<PeekedMessage> for Message {
         Message {
             topic: wire.topic,
             offset: wire.offset,
-            routing_key: wire.key,
+            routing_key: wire.key.clone(),
+            key: wire.key,
             attributes: wire.attributes.into_iter().collect(),
             publish_time: wire.publish_time,
-            producer_name: wire.producer_name,
+            producer_name: wire.producer_name.clone(),
+            producer: wire.producer_name,
             schema_id: wire.schema_id,
             schema_version: wire.schema_version,
             size: wire.payload.len(),
