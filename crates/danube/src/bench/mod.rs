@@ -55,6 +55,8 @@ enum Workload {
     Fanout(fanout::Arguments),
     /// Publish and work at the same time, each message to one of several workers
     Queue(queue::Arguments),
+    /// Publish one message to each of many topics, again and again
+    Topics(topics::Arguments),
     /// Ask a worker, and measure until its reply
     Request(request::Arguments),
     /// Run all workloads and print a table of them
@@ -97,6 +99,7 @@ impl Workload {
             Workload::E2e(arguments) => Some(&arguments.subject),
             Workload::Fanout(arguments) => Some(&arguments.subject),
             Workload::Queue(arguments) => Some(&arguments.subject),
+            Workload::Topics(arguments) => Some(&arguments.subject),
             Workload::Request(arguments) => Some(&arguments.subject),
             Workload::Suite(arguments) => Some(&arguments.subject),
             Workload::Echo(_) | Workload::Log(_) | Workload::EchoServer | Workload::LogIdle(_) => {
@@ -113,6 +116,7 @@ async fn measure(workload: Workload) -> Result<(), Failure> {
         Workload::E2e(arguments) => e2e::run(arguments).await,
         Workload::Fanout(arguments) => fanout::run(arguments).await,
         Workload::Queue(arguments) => queue::run(arguments).await,
+        Workload::Topics(arguments) => topics::run(arguments).await,
         Workload::Request(arguments) => request::run(arguments).await,
         Workload::Suite(arguments) => suite::run(arguments).await,
         Workload::Echo(arguments) => echo::run(arguments).await,

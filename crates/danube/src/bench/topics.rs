@@ -1,4 +1,4 @@
-//! Publishing to many topics in turn over one connection, one message to each per round.
+//! `danube bench topics`: publishing to many topics in turn over one connection, one message to each per round.
 //!
 //! Making the topics is timed apart.
 
@@ -22,6 +22,42 @@ use tonic::Status;
 
 /// Topics that are made, or opened, at a time.
 const MADE_AT_ONCE: usize = 64;
+
+/// Publish one message to each of many topics, again and again
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    pub subject: Subject,
+    #[command(flatten)]
+    load: Load,
+    /// How many topics
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1_000,
+        value_parser = clap::value_parser!(u32).range(1..=100_000)
+    )]
+    topics: u32,
+    /// Messages to each topic
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 20,
+        value_parser = clap::value_parser!(u32).range(1..)
+    )]
+    rounds: u32,
+}
+
+/// Runs the workload and prints the report.
+///
+/// # Errors
+/// As [`measure`].
+pub async fn run(arguments: Arguments) -> Result<(), Failure> {
+    let Arguments { subject, load, topics, rounds } = arguments;
+    let extent = Extent { count: Some(u64::from(topics) * u64::from(rounds)), seconds: None };
+    let report = measure(&subject, extent, &load, topics).await?;
+    Report { name: "topics", ..report }.print(load.output)
+}
 
 /// Topics with names of their own, all below `/default/{base}`; made if there is an intent for them.
 ///

@@ -792,6 +792,7 @@ fn help_of_bench() {
               e2e      Publish and receive at the same time, and measure from one end to the other
               fanout   Publish once, receive many times, and measure deliveries
               queue    Publish and work at the same time, each message to one of several workers
+              topics   Publish one message to each of many topics, again and again
               request  Ask a worker, and measure until its reply
               suite    Run all workloads and print a table of them
               echo     Measure a bare gRPC echo with the same messages, for comparison
