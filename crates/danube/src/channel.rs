@@ -10,6 +10,8 @@ use tonic::Status;
 
 /// Where a broker is when nobody says anything. Whether it is called by TLS follows from the credentials.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:6650";
+/// Where administration is tried next if no address was given: the admin port of the first release.
+const FALLBACK_ADMIN_ADDRESS: &str = "127.0.0.1:50051";
 
 /// The broker that a client talks to.
 #[derive(Debug, Clone, clap::Args)]
@@ -34,7 +36,8 @@ impl Broker {
     /// A file that cannot be used.
     pub fn target(&self) -> Result<Target, Failure> {
         let credentials = self.security.credentials()?;
-        Ok(Target { address: self.address().to_owned(), credentials })
+        let is_default = self.service_addr.is_none();
+        Ok(Target { address: self.address().to_owned(), is_default, credentials })
     }
 }
 
@@ -43,6 +46,8 @@ impl Broker {
 pub struct Target {
     /// With or without `http://` or `https://`.
     pub address: String,
+    /// Whether `address` is [`DEFAULT_ADDRESS`] because none was given.
+    pub is_default: bool,
     /// What the connection is secured by.
     pub credentials: Credentials,
 }
@@ -50,7 +55,7 @@ pub struct Target {
 impl Target {
     /// A broker without security, such as one of this process.
     pub fn plain(address: impl Into<String>) -> Target {
-        Target { address: address.into(), credentials: Credentials::default() }
+        Target { address: address.into(), is_default: false, credentials: Credentials::default() }
     }
 
     /// Whether the address can be one, with these credentials.
@@ -78,7 +83,8 @@ impl Target {
 
     /// For operations.
     pub fn session(&self) -> Session {
-        Session::new(self.address.clone(), self.credentials.clone())
+        let session = Session::new(self.address.clone(), self.credentials.clone());
+        if self.is_default { session.with_fallback(FALLBACK_ADMIN_ADDRESS) } else { session }
     }
 }
 

@@ -4,8 +4,9 @@
 //! first; then one connection serves them all.
 
 use crate::channel;
-use crate::error::OpError;
+use crate::error::{ErrorKind, OpError};
 use danube_wire::connect::{self, Channel, Credentials, Token};
+use danube_wire::proto::control::WhoAmIRequest;
 use danube_wire::proto::control::control_client::ControlClient;
 use danube_wire::proto::danube_admin::broker_admin_client::BrokerAdminClient;
 use danube_wire::proto::danube_admin::cluster_admin_client::ClusterAdminClient;
@@ -14,10 +15,10 @@ use danube_wire::proto::danube_admin::security_admin_client::SecurityAdminClient
 use danube_wire::proto::danube_admin::topic_admin_client::TopicAdminClient;
 use danube_wire::proto::danube_schema::schema_registry_client::SchemaRegistryClient;
 use danube_wire::proto::task::tasks_client::TasksClient;
+use std::sync::OnceLock;
 use tokio::sync::OnceCell;
-use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport;
+use tonic::{Code, Request, transport};
 
 /// Bytes of one answer: a peek at messages of any size.
 const ANSWER_LEN_MAX: usize = 64 << 20;
@@ -26,10 +27,14 @@ const ANSWER_LEN_MAX: usize = 64 << 20;
 const ACTOR_HEADER: &str = "x-danube-actor";
 
 /// A broker's admin port.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Session {
     /// `None` for who is in the broker's own process.
     endpoint: Option<String>,
+    /// The address to try if `endpoint` does not serve administration.
+    fallback: Option<String>,
+    /// Set to `fallback` once the connection goes there.
+    fallback_in_use: OnceLock<String>,
     credentials: Credentials,
     /// Who uses it, for the histories that brokers keep.
     actor: Option<MetadataValue<Ascii>>,
@@ -39,19 +44,24 @@ pub struct Session {
 impl Session {
     /// The admin port at `endpoint`, for whom `credentials` name; nothing is connected yet.
     pub fn new(endpoint: String, credentials: Credentials) -> Session {
-        let endpoint = Some(endpoint);
-        Session { endpoint, credentials, actor: None, channel: OnceCell::new() }
+        Session { endpoint: Some(endpoint), credentials, ..Session::default() }
     }
 
     /// The broker at the other end of `channel`, for whom `token` names.
     pub fn inside(channel: transport::Channel, token: Option<&str>) -> Session {
         let channel = connect::over(channel, token.map(Token::fixed));
-        Session {
-            endpoint: None,
-            credentials: Credentials::default(),
-            actor: None,
-            channel: OnceCell::new_with(Some(channel)),
-        }
+        Session { channel: OnceCell::new_with(Some(channel)), ..Session::default() }
+    }
+
+    /// Connects to `fallback` instead if the endpoint is unreachable or serves only clients.
+    #[must_use]
+    pub fn with_fallback(self, fallback: &str) -> Session {
+        Session { fallback: Some(fallback.to_owned()), ..self }
+    }
+
+    /// Returns the fallback address if the session is connected to it.
+    pub fn fallback_in_use(&self) -> Option<&str> {
+        self.fallback_in_use.get().map(String::as_str)
     }
 
     /// Says who uses it; a name that no header can carry is left out.
@@ -71,9 +81,27 @@ impl Session {
 
     /// The connection to the broker that is asked.
     pub(crate) async fn channel(&self) -> Result<Channel, OpError> {
+        self.channel.get_or_try_init(|| self.connect()).await.cloned()
+    }
+
+    /// Connects to the endpoint or to the fallback. If neither works, the error is the endpoint's.
+    async fn connect(&self) -> Result<Channel, OpError> {
         let endpoint = self.endpoint.as_deref().unwrap_or_default();
-        let connect = || channel::connect(endpoint, &self.credentials);
-        self.channel.get_or_try_init(connect).await.cloned()
+        let first = channel::connect(endpoint, &self.credentials).await;
+        let Some(fallback) = &self.fallback else { return first };
+        let is_useless = match &first {
+            Ok(channel) => !serves_administration(channel.clone()).await,
+            Err(error) => error.kind == ErrorKind::Unreachable,
+        };
+        // The port is popular with other gRPC servers, so accepting a connection is not enough.
+        if is_useless
+            && let Ok(second) = channel::connect(fallback, &self.credentials).await
+            && serves_administration(second.clone()).await
+        {
+            self.fallback_in_use.get_or_init(|| fallback.clone());
+            return Ok(second);
+        }
+        first
     }
 
     /// A connection to another broker of the same cluster, where this one says that it is. From inside one,
@@ -134,4 +162,10 @@ impl Session {
         let client = SecurityAdminClient::new(self.channel().await?);
         Ok(client.max_decoding_message_size(ANSWER_LEN_MAX))
     }
+}
+
+/// Asks a question that every caller may ask. A refusal also shows that the service is there.
+async fn serves_administration(channel: Channel) -> bool {
+    let answer = channel::call(ControlClient::new(channel).who_am_i(WhoAmIRequest {})).await;
+    !answer.is_err_and(|status| status.code() == Code::Unimplemented)
 }

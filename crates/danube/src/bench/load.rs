@@ -2,7 +2,7 @@
 
 use super::made::Made;
 use super::process;
-use crate::channel::{self, Broker, Target};
+use crate::channel::{self, Broker};
 use crate::compat;
 use crate::failure::Failure;
 use crate::output::Format;
@@ -133,9 +133,8 @@ impl Subject {
     /// # Errors
     /// As [`Broker::target`].
     pub fn administration(&self) -> Result<Session, Failure> {
-        let broker = self.broker.target()?;
-        let address = self.endpoint.clone().unwrap_or(broker.address);
-        Ok(Target { address, ..broker }.session())
+        let service_addr = self.endpoint.clone().or_else(|| self.broker.service_addr.clone());
+        Ok(Broker { service_addr, ..self.broker.clone() }.target()?.session())
     }
 
     /// The topic, or a new name; made if there is an intent for it.

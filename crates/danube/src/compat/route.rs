@@ -93,8 +93,11 @@ impl Cluster {
         let channel = match url == self.service_url.as_ref() {
             true => self.service.clone(),
             false => {
-                let broker =
-                    Target { address: url.to_owned(), credentials: self.credentials.clone() };
+                let broker = Target {
+                    address: url.to_owned(),
+                    is_default: false,
+                    credentials: self.credentials.clone(),
+                };
                 broker.connect().await.map_err(|failure| {
                     Status::unavailable(format!("{}, where the lookup sent us", failure.message))
                 })?

@@ -10,7 +10,7 @@ mod context;
 mod tokens;
 mod watch;
 
-use crate::channel::{Broker, Target};
+use crate::channel::{Broker, DEFAULT_ADDRESS, Target};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::security::{Administration, Security};
@@ -233,7 +233,11 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         return watch::run(&matches, &session, format, seconds).await;
     }
     call.warning().as_deref().map_or(Ok(()), ask::agree)?;
-    let Reply { data, text, notes, partial, refused, pending, .. } = call.run(&session).await?;
+    let reply = call.run(&session).await;
+    if let Some(address) = session.fallback_in_use() {
+        tell!("note: {DEFAULT_ADDRESS} does not serve administration; used {address}");
+    }
+    let Reply { data, text, notes, partial, refused, pending, .. } = reply?;
     match file {
         Some(file) => std::fs::write(&file, text + "\n").map_err(|error| {
             Failure::usage(format!("cannot write `{}`: {error}", file.display()))
