@@ -1,6 +1,9 @@
 //! `danube completions` and `danube man`: what shells and `man` read, made from the command line
 //! itself.
 
+#[cfg(test)]
+mod unlisted;
+
 use crate::failure::Failure;
 use crate::{complete, output};
 use clap::Command;

@@ -1,0 +1,33 @@
+//! Holds the binary against the recorded surface of every release: commands, flags, variables,
+//! configuration and manifest keys, JSON fields, exit codes, routes, MCP tools and metrics.
+//! `compat/surface/README.md` describes the records.
+
+#[path = "../it/harness.rs"]
+mod harness;
+
+mod recorder;
+mod records;
+mod scripts;
+
+use recorder::Program;
+use records::{assert_compatible, repository};
+use std::path::Path;
+
+fn program() -> Program {
+    Program::new(Path::new(harness::DANUBE))
+}
+
+#[test]
+fn commands_and_flags_of_all_releases_remain() {
+    assert_compatible(&recorder::command_line(&program()));
+}
+
+#[test]
+fn configuration_manifest_and_chart_keys_of_all_releases_remain() {
+    assert_compatible(&recorder::file_keys(&program(), &repository()));
+}
+
+#[test]
+fn output_routes_tools_and_metrics_of_all_releases_remain() {
+    assert_compatible(&recorder::running_broker(&program()));
+}

@@ -1,0 +1,62 @@
+//! Runs the observed binary in an empty environment and a temporary directory.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use tempfile::TempDir;
+
+/// A `danube` binary of any version.
+pub struct Program {
+    binary: PathBuf,
+    home: TempDir,
+}
+
+/// The result of one run.
+pub struct Finished {
+    /// `None` after a signal.
+    pub code: Option<i32>,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl Program {
+    pub fn new(binary: &Path) -> Program {
+        let binary = binary.canonicalize().expect("the binary exists");
+        Program { binary, home: tempfile::tempdir().expect("a temporary directory") }
+    }
+
+    /// Returns the working directory of every run.
+    pub fn home(&self) -> &Path {
+        self.home.path()
+    }
+
+    /// Writes a file into the working directory.
+    pub fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.home().join(name), text).expect("the directory is writable");
+    }
+
+    pub fn command(&self, arguments: impl IntoIterator<Item: AsRef<std::ffi::OsStr>>) -> Command {
+        let mut command = Command::new(&self.binary);
+        command.args(arguments).env_clear().env("HOME", self.home()).current_dir(self.home());
+        command.stdin(Stdio::null());
+        command
+    }
+
+    pub fn run(&self, arguments: impl IntoIterator<Item: AsRef<std::ffi::OsStr>>) -> Finished {
+        finish(&mut self.command(arguments))
+    }
+}
+
+/// Runs a command to its end.
+pub fn finish(command: &mut Command) -> Finished {
+    let output = command.output().expect("the binary can be run");
+    Finished {
+        code: output.status.code(),
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    }
+}
+
+/// Returns the text between the first `start` and the `end` that follows it.
+pub fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
+    Some(text.split_once(start)?.1.split_once(end)?.0)
+}
