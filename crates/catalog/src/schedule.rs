@@ -5,6 +5,7 @@
 //! Law: nominal times follow from the schedule alone, so every broker names a firing the same.
 
 use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::quantity::duration_ms;
@@ -19,6 +20,11 @@ pub(crate) const SCHEDULES_MAX: usize = 256;
 /// Bytes of all that one of them says.
 const SCHEDULE_LEN_MAX: usize = 16 << 10;
 const NAME_LEN_MAX: usize = 128;
+/// Across a daylight saving change, lists and ranges are times of day like single values. Only `*`
+/// and `/` make an interval.
+const FIRING_RULE: FixedTimeRule = FixedTimeRule::NoWildcard;
+/// Validation is replayed from stored catalog logs, so its rule must never change.
+const VALIDATION_RULE: FixedTimeRule = FixedTimeRule::SingleValue;
 
 /// When, and what.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -72,7 +78,7 @@ impl Schedule {
         for (name, value) in &self.attributes {
             Task::default().read(name, value).map_err(|fault| refuse(fault.message))?;
         }
-        let first = self.timing().map_err(refuse)?.after(WallMs(0));
+        let first = self.timing(VALIDATION_RULE).map_err(refuse)?.after(WallMs(0));
         first.map(drop).ok_or_else(|| refuse("no calendar has such a day".to_owned()))
     }
 
@@ -86,12 +92,12 @@ impl Schedule {
 
     /// The first nominal time after `at`.
     pub fn after(&self, at: WallMs) -> Option<WallMs> {
-        self.timing().ok()?.after(at)
+        self.timing(FIRING_RULE).ok()?.after(at)
     }
 
     /// The nominal time to fire for at `now`, if it has fired for all up to `last`. Of several that were missed it is the latest.
     pub fn due(&self, last: WallMs, now: WallMs) -> Option<WallMs> {
-        let timing = self.timing().ok()?;
+        let timing = self.timing(FIRING_RULE).ok()?;
         let is_due = |after: u64| timing.after(WallMs(after)).is_some_and(|next| next <= now);
         // Halves the time in which the last of them is, so that one rule says what the nominal times are.
         let (mut low, mut high) = (Some(last.0).filter(|last| is_due(*last))?, now.0);
@@ -102,10 +108,11 @@ impl Schedule {
         timing.after(WallMs(low))
     }
 
-    fn timing(&self) -> Result<Timing, String> {
+    fn timing(&self, rule: FixedTimeRule) -> Result<Timing, String> {
         match (&self.cron, &self.every, self.timezone.as_deref()) {
             (Some(cron), None, zone) => {
-                let cron = cron.parse().map_err(|error| {
+                let parser = CronParser::builder().fixed_time_rule(rule).build();
+                let cron = parser.parse(cron).map_err(|error| {
                     format!("`{cron}` is not cron, such as `30 6 * * MON-FRI`: {error}")
                 })?;
                 let find = |name| {
@@ -181,6 +188,25 @@ mod tests {
         "#]]
         .assert_eq(&firings(&cron("30 2 * * *"), "2027-10-30T00:00:00Z", 60));
         assert_eq!(firings(&cron("*/30 * * * *"), "2027-10-30T23:10:00Z", 4).lines().count(), 8);
+    }
+
+    #[test]
+    fn lists_and_ranges_of_times_fire_once_when_clocks_change() {
+        let (spring, autumn) = ("2027-03-27T23:10:00Z", "2027-10-30T22:10:00Z");
+        for (pattern, from, expected) in [
+            ("30 2,14 * * *", spring, &["01:00", "12:30"][..]),
+            ("30 2,14 * * *", autumn, &["00:30", "13:30"]),
+            ("15 1-3 * * *", spring, &["00:15", "01:00", "01:15"]),
+            ("15 1-3 * * *", autumn, &["23:15", "00:15", "02:15"]),
+            ("10,40 2 * * *", spring, &["01:00"]),
+            ("10,40 2 * * *", autumn, &["00:10", "00:40"]),
+            ("*/30 2 * * *", spring, &[]),
+            ("*/30 2 * * *", autumn, &["00:00", "00:30", "01:00", "01:30"]),
+        ] {
+            let fired = firings(&cron(pattern), from, 20);
+            let utc: Vec<&str> = fired.lines().map(|line| &line[11..16]).collect();
+            assert_eq!(utc, expected, "{pattern} from {from}");
+        }
     }
 
     #[test]
