@@ -25,6 +25,8 @@ pub const SECRET_LEN_MIN: usize = 32;
 pub const TOKEN_LEN_MAX: usize = 8 << 10;
 /// Whom a cluster's own tokens name as their issuer, and whom those made without a broker.
 const ISSUERS: [&str; 2] = ["danube-cluster", "danube-auth"];
+/// A token that has an `aud` claim must name one of these in it (RFC 7519, section 4.1.3).
+const AUDIENCES: [&str; 3] = ["danube", ISSUERS[0], ISSUERS[1]];
 /// How far the clocks of two machines may be apart.
 const SKEW_MS: u64 = 5_000;
 
@@ -51,6 +53,9 @@ pub enum TokenError {
     /// It is none of this product's.
     #[error("its issuer is not this cluster")]
     Issuer,
+    /// It was issued for another service.
+    #[error("it is meant for another service; leave out its `aud` claim, or add `danube` to it")]
+    Audience,
     /// Its time is over.
     #[error("it has expired")]
     Expired,
@@ -94,11 +99,50 @@ struct Claims {
     principal_name: String,
     principal_type: String,
     iss: String,
-    exp: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    nbf: Option<u64>,
+    aud: Option<Audience>,
+    exp: NumericDate,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    iat: Option<u64>,
+    nbf: Option<NumericDate>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    iat: Option<NumericDate>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Audience {
+    One(String),
+    Many(Vec<String>),
+}
+
+impl Audience {
+    fn includes_danube(&self) -> bool {
+        let names = match self {
+            Audience::One(name) => std::slice::from_ref(name),
+            Audience::Many(names) => names,
+        };
+        names.iter().any(|name| AUDIENCES.contains(&name.as_str()))
+    }
+}
+
+/// Seconds since 1970. Tokens issued here have whole ones, which every client can read.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(untagged)]
+enum NumericDate {
+    Whole(u64),
+    Fractional(f64),
+}
+
+impl NumericDate {
+    fn to_ms(self) -> Result<WallMs, TokenError> {
+        match self {
+            NumericDate::Whole(seconds) => Ok(WallMs(seconds.saturating_mul(1_000))),
+            NumericDate::Fractional(seconds) if (0.0..u64::MAX as f64).contains(&seconds) => {
+                Ok(WallMs((seconds * 1_000.0) as u64))
+            }
+            NumericDate::Fractional(_) => Err(TokenError::Malformed),
+        }
+    }
 }
 
 /// The secret that makes and reads tokens.
@@ -126,7 +170,7 @@ impl TokenKey {
         }
         hmac::install();
         let mut validation = Validation::new(Algorithm::HS256);
-        // Times are held against `now` below, which tests can move; nobody is named as an audience.
+        // `verify` checks times and audience: the library would read the clock.
         validation.validate_exp = false;
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
@@ -165,9 +209,10 @@ impl TokenKey {
             principal_name: principal.name.to_string(),
             principal_type: principal.kind.as_str().to_owned(),
             iss: ISSUERS[usize::from(!is_cluster)].to_owned(),
-            exp: expires_s,
+            aud: None,
+            exp: NumericDate::Whole(expires_s),
             nbf: None,
-            iat: Some(issued_s),
+            iat: Some(NumericDate::Whole(issued_s)),
         };
         let token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &self.encoding);
         let of = TokenOf {
@@ -197,16 +242,21 @@ impl TokenKey {
             ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => TokenError::Signature,
             _ => TokenError::Malformed,
         })?;
-        let Claims { sub, principal_name, principal_type, iss, exp, nbf, iat } = claims.claims;
+        let Claims { sub, principal_name, principal_type, iss, aud, exp, nbf, iat } = claims.claims;
         if !ISSUERS.contains(&iss.as_str()) {
             return Err(TokenError::Issuer);
         }
-        let ms = |seconds: u64| WallMs(seconds.saturating_mul(1_000));
-        if now >= ms(exp) {
+        if aud.is_some_and(|audience| !audience.includes_danube()) {
+            return Err(TokenError::Audience);
+        }
+        let expires_at = exp.to_ms()?;
+        let not_before = nbf.map(NumericDate::to_ms).transpose()?;
+        let issued_at = iat.map(NumericDate::to_ms).transpose()?;
+        if now >= expires_at {
             return Err(TokenError::Expired);
         }
-        let begins = nbf.into_iter().chain(iat).max().map_or(0, |at| ms(at).0);
-        if begins > now.0.saturating_add(SKEW_MS) {
+        if not_before.max(issued_at).is_some_and(|begins| begins.0 > now.0.saturating_add(SKEW_MS))
+        {
             return Err(TokenError::NotYet);
         }
         let name = |text: &str| PrincipalName::parse(text).map_err(|_| TokenError::Malformed);
@@ -215,8 +265,8 @@ impl TokenKey {
         Ok(TokenOf {
             subject: name(&sub)?,
             principal: Principal { kind, name: name(&principal_name)? },
-            issued_at: iat.map(ms),
-            expires_at: ms(exp),
+            issued_at,
+            expires_at,
         })
     }
 }

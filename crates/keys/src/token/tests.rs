@@ -99,7 +99,7 @@ fn attacks_5_6_and_8_claims_that_cannot_be_are_refused() {
     for name in ["sub", "principal_name", "principal_type", "iss", "exp"] {
         assert_eq!(with(name, Value::Null), TokenError::Malformed, "{name}");
     }
-    for wrong in [json!("9999999999"), json!(1.5), json!(-1), json!(1e300), json!([])] {
+    for wrong in [json!("9999999999"), json!(-1.5), json!(-1), json!(1e300), json!([])] {
         for name in ["exp", "nbf", "iat"] {
             assert_eq!(with(name, wrong.clone()), TokenError::Malformed, "{name}: {wrong}");
         }
@@ -113,6 +113,35 @@ fn attacks_5_6_and_8_claims_that_cannot_be_are_refused() {
     for name in ["", "a/b", "a\nb"] {
         assert_eq!(with("principal_name", json!(name)), TokenError::Malformed, "{name:?}");
     }
+}
+
+#[test]
+fn a_token_for_another_audience_is_refused() {
+    for (audience, expected) in [
+        (json!("payroll"), Err(TokenError::Audience)),
+        (json!(["payroll", "danube-tools"]), Err(TokenError::Audience)),
+        (json!([]), Err(TokenError::Audience)),
+        (json!(7), Err(TokenError::Malformed)),
+        (json!("danube"), Ok(())),
+        (json!(["payroll", "danube-cluster"]), Ok(())),
+    ] {
+        let mut claims = claims();
+        claims["aud"] = audience;
+        assert_eq!(key().verify(&ours(&claims), NOW).map(drop), expected, "{claims}");
+    }
+}
+
+#[test]
+fn times_may_have_fractions_of_a_second() {
+    let (mut claims, now) = (claims(), (NOW.0 / 1_000) as f64);
+    claims["iat"] = json!(now - 0.25);
+    claims["nbf"] = json!(now - 0.125);
+    claims["exp"] = json!(now + 0.5);
+    let read = key().verify(&ours(&claims), WallMs(NOW.0 + 499)).expect("it is still valid");
+    assert_eq!((read.issued_at, read.expires_at), (Some(WallMs(NOW.0 - 250)), WallMs(NOW.0 + 500)));
+    assert_eq!(key().verify(&ours(&claims), WallMs(NOW.0 + 500)), Err(TokenError::Expired));
+    claims["nbf"] = json!(now + 5.5);
+    assert_eq!(refusal(&ours(&claims)), TokenError::NotYet);
 }
 
 #[test]
