@@ -234,13 +234,24 @@ fn encode_gently(catalog: &Catalog) -> Vec<u8> {
     let gently = || {
         // Elsewhere a priority is that of the whole process.
         #[cfg(target_os = "linux")]
-        let _ = rustix::process::nice(SNAPSHOT_NICENESS);
+        lower_thread_priority();
         catalog.encode()
     };
     let encoded = std::thread::scope(|scope| {
         std::thread::Builder::new().spawn_scoped(scope, gently).ok()?.join().ok()
     });
     encoded.unwrap_or_else(|| catalog.encode())
+}
+
+/// Lowers the calling thread's priority, unless a seccomp filter is installed. A filter cannot be
+/// inspected, and common systemd hardening (`SystemCallFilter=~@resources`) kills the process on
+/// `setpriority`.
+#[cfg(target_os = "linux")]
+fn lower_thread_priority() {
+    use rustix::thread::{SecureComputingMode, secure_computing_mode};
+    if secure_computing_mode() == Ok(SecureComputingMode::Disabled) {
+        let _ = rustix::process::nice(SNAPSHOT_NICENESS);
+    }
 }
 
 /// The reason given when the engine stopped and left none.
