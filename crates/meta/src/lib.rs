@@ -32,6 +32,7 @@ mod peers;
 mod published;
 mod recovery;
 mod restore;
+mod seed_vote;
 #[cfg(test)]
 mod tests;
 mod types;

@@ -17,6 +17,7 @@ use crate::network::Network;
 use crate::peers::{Ask, Enrol, Pending, Who};
 use crate::published::Published;
 use crate::recovery::recover;
+use crate::seed_vote;
 use crate::types::{Batch, Raft};
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
@@ -242,6 +243,9 @@ async fn meet(
             return Err(stopped.message.clone());
         }
         tell(why.message);
+    }
+    if !waits {
+        seed_vote::start(cluster, &raft).await;
     }
     Ok(raft)
 }

@@ -298,3 +298,36 @@ async fn who_joins_a_broker_that_was_restored_gets_what_it_was_restored_with() {
     let second = open(&net, &b, As { number: 7, seeds: &["a"], ..As::default() }, None).await;
     assert!(second.view().topic(&topic("/default/old")).is_some());
 }
+
+async fn until_voters_are(meta: &Meta, expected: &[u64]) {
+    let reached = async {
+        loop {
+            let members = meta.members().await.expect("the catalog is open");
+            let voters = members.iter().filter(|member| member.votes).map(|member| member.node.0);
+            if voters.eq(expected.iter().copied()) {
+                return;
+            }
+        }
+    };
+    timeout(PATIENCE, reached).await.expect("the seed nodes get their votes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seed_nodes_that_join_later_get_votes_and_other_nodes_do_not() {
+    let net = Net::default();
+    let [a, b, c, d, replacement] = ["a", "b", "c", "d", "c"].map(node);
+    let seeded = |number| As { number, seeds: &SEEDS, ..As::default() };
+    let first = open(&net, &a, As { number: 10, ..As::default() }, None).await;
+    let _other = open(&net, &d, seeded(40), None).await;
+    let (_second, third) =
+        tokio::join!(open(&net, &b, seeded(20), None), open(&net, &c, seeded(30), None));
+    until_voters_are(&first, &[10, 20, 30]).await;
+
+    // An empty machine at a seed address gets the vote once its predecessor is removed.
+    close(&net, &c, third).await;
+    let _replacement = open(&net, &replacement, seeded(50), None).await;
+    until_voters_are(&first, &[10, 20, 30]).await;
+    let removed = async { while first.enrol(Enrol::Remove { node: 30 }).await.is_err() {} };
+    timeout(PATIENCE, removed).await.expect("it is removed");
+    until_voters_are(&first, &[10, 20, 50]).await;
+}

@@ -1,0 +1,73 @@
+//! Promotion of a seed node that joined a running cluster as a learner.
+//!
+//! Seed nodes that start together all vote. One that comes later, because the cluster grows or a
+//! machine was replaced, asks for the same vote while the cluster has fewer voters than seeds.
+
+use crate::cluster::Cluster;
+use crate::peers::Enrol;
+use crate::types::{EngineMetrics, Raft};
+use danube_core::FaultKind;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long startup waits for the vote. An orchestrator may restart another broker as soon as this
+/// one is ready, and the quorum may then depend on it.
+const STARTUP_WAIT: Duration = Duration::from_secs(10);
+/// Backoff while this node catches up, or another membership change is in progress.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Backoff after a refusal, or after no seed address turned out to be this node's.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Requests the vote now if one is vacant, and again whenever one becomes vacant.
+pub(crate) async fn start(cluster: &Arc<Cluster>, raft: &Raft) {
+    let mut metrics = raft.metrics();
+    if has_vacancy(cluster, &metrics.borrow()) {
+        let _ = timeout(STARTUP_WAIT, request(cluster)).await;
+    }
+    if votes(cluster, &metrics.borrow()) {
+        return;
+    }
+    let cluster = Arc::clone(cluster);
+    tokio::spawn(async move {
+        while metrics.wait_for(|now| has_vacancy(&cluster, now)).await.is_ok() {
+            request(&cluster).await;
+            sleep(RECHECK_INTERVAL).await;
+        }
+    });
+}
+
+fn votes(cluster: &Cluster, metrics: &EngineMetrics) -> bool {
+    metrics.membership_config.voter_ids().any(|voter| voter == cluster.node)
+}
+
+fn has_vacancy(cluster: &Cluster, metrics: &EngineMetrics) -> bool {
+    !votes(cluster, metrics) && metrics.membership_config.voter_ids().count() < cluster.seeds.len()
+}
+
+async fn request(cluster: &Cluster) {
+    if !is_seed(cluster).await {
+        return;
+    }
+    let promote = Enrol::Promote { node: cluster.node, voters_max: cluster.seeds.len() };
+    loop {
+        match cluster.enrol(&promote).await {
+            Ok(()) => return tracing::info!("this seed node was promoted to voter"),
+            Err(fault) if fault.kind == FaultKind::Retry => sleep(RETRY_INTERVAL).await,
+            Err(fault) => return tracing::debug!(%fault, "this seed node was not promoted"),
+        }
+    }
+}
+
+/// Finds out whether a seed address leads to this node, which may advertise another name.
+async fn is_seed(cluster: &Cluster) -> bool {
+    if cluster.seeds.contains(&cluster.address) {
+        return true;
+    }
+    for seed in &cluster.seeds {
+        if cluster.who_is(seed).await.is_ok_and(|node| node.0 == cluster.node) {
+            return true;
+        }
+    }
+    false
+}
