@@ -1,7 +1,8 @@
 //! Where the broker's spans go: OTLP over gRPC, if anybody asked for it.
 //!
 //! It is off without `--otlp-endpoint` and without the variables that OpenTelemetry defines for it.
-//! Those count for everything that has no flag: headers, time limits, the names of the service.
+//! Those count for everything that has no flag: TLS, headers, time limits, the names of the service.
+//! A platform may set them for all its programs, so one that cannot be followed only turns traces off.
 //! What is left to others: which messages get spans (the broker).
 //!
 //! Law: a collector that is slow or gone costs spans and a line in the log, never a message.
@@ -10,16 +11,12 @@ use crate::failure::Failure;
 use opentelemetry::KeyValue;
 use opentelemetry::global::BoxedTracer;
 use opentelemetry::trace::TracerProvider;
-use opentelemetry_otlp::{SpanExporter, WithExportConfig};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use std::sync::Arc;
+use tonic::transport::{Certificate, ClientTlsConfig, Identity, Uri};
 
-/// Variables that turn traces on, as OpenTelemetry defines them.
-const ENDPOINT_VARIABLES: [&str; 2] =
-    ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
-/// The variable that turns them off all the same.
-const DISABLED_VARIABLE: &str = "OTEL_SDK_DISABLED";
 /// Variables that name the service.
 const NAME_VARIABLES: [&str; 2] = ["OTEL_SERVICE_NAME", "OTEL_RESOURCE_ATTRIBUTES"];
 
@@ -27,36 +24,96 @@ const NAME_VARIABLES: [&str; 2] = ["OTEL_SERVICE_NAME", "OTEL_RESOURCE_ATTRIBUTE
 #[derive(Debug)]
 pub struct Traces(Option<SdkTracerProvider>);
 
-fn is_set(variable: &str) -> bool {
-    std::env::var_os(variable).is_some_and(|value| !value.is_empty())
+/// Reads a variable; an empty one counts as unset.
+fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-fn is_disabled() -> bool {
-    std::env::var(DISABLED_VARIABLE).is_ok_and(|value| value.eq_ignore_ascii_case("true"))
+/// Reads an exporter option. The variable for traces wins over the one for all signals.
+fn otlp_option(option: &str) -> Option<String> {
+    variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{option}"))
+        .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{option}")))
+}
+
+fn is_true(value: Option<String>) -> bool {
+    value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// Builds the exporter; `None` if traces are off. `configured` is the value of `--otlp-endpoint`.
+fn exporter(configured: Option<&str>) -> Result<Option<SpanExporter>, String> {
+    let exporters = variable("OTEL_TRACES_EXPORTER").unwrap_or("otlp".into()).to_ascii_lowercase();
+    if is_true(variable("OTEL_SDK_DISABLED")) || exporters == "none" {
+        return Ok(None);
+    }
+    let endpoint = match (configured, otlp_option("ENDPOINT")) {
+        (Some(endpoint), _) => endpoint.to_owned(),
+        (None, None) => return Ok(None),
+        (None, Some(endpoint)) => {
+            if !exporters.split(',').any(|name| name.trim() == "otlp") {
+                return Err(format!(
+                    "OTEL_TRACES_EXPORTER is {exporters:?}; only otlp is supported"
+                ));
+            }
+            if let Some(other) =
+                otlp_option("PROTOCOL").filter(|name| !name.eq_ignore_ascii_case("grpc"))
+            {
+                return Err(format!("the OTLP protocol is {other:?}; only grpc is supported"));
+            }
+            match endpoint.contains("://") {
+                true => endpoint,
+                false if is_true(otlp_option("INSECURE")) => format!("http://{endpoint}"),
+                false => format!("https://{endpoint}"),
+            }
+        }
+    };
+    // The endpoint is not quoted: it may contain a password.
+    let uri: Uri = endpoint.parse().map_err(|error| format!("the endpoint is no URL: {error}"))?;
+    let builder = SpanExporter::builder().with_tonic().with_endpoint(endpoint);
+    let builder = match uri.scheme_str() {
+        Some("http") => builder,
+        Some("https") => builder.with_tls_config(tls_config()?),
+        _ => return Err("the endpoint must begin with http:// or https://".to_owned()),
+    };
+    builder.build().map(Some).map_err(|error| error.to_string())
+}
+
+/// Reads the TLS options. The exporter reads none of them itself, and by default trusts no CA.
+fn tls_config() -> Result<ClientTlsConfig, String> {
+    let file = |option| {
+        let read =
+            |path| std::fs::read(&path).map_err(|error| format!("cannot read {path}: {error}"));
+        otlp_option(option).map(read).transpose()
+    };
+    let config = match file("CERTIFICATE")? {
+        Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
+        None => ClientTlsConfig::new().with_native_roots(),
+    };
+    match (file("CLIENT_CERTIFICATE")?, file("CLIENT_KEY")?) {
+        (Some(certificate), Some(key)) => Ok(config.identity(Identity::from_pem(certificate, key))),
+        (None, None) => Ok(config),
+        _ => Err("set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY, or neither".to_owned()),
+    }
 }
 
 impl Traces {
     /// Starts the exporter, if `endpoint` or the environment names one. Call it on the runtime.
     ///
     /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) when what was asked for cannot be made.
+    /// [`Exit::Usage`](crate::failure::Exit::Usage) when `endpoint` is no URL.
     pub fn start(endpoint: Option<&str>) -> Result<Traces, Failure> {
-        let wanted = endpoint.is_some() || ENDPOINT_VARIABLES.into_iter().any(is_set);
-        if !wanted || is_disabled() {
-            return Ok(Traces(None));
+        if let Some(Err(error)) = endpoint.map(str::parse::<Uri>) {
+            return Err(Failure::usage(format!("--otlp-endpoint is no URL: {error}"))
+                .help("give the gRPC address of a collector, such as `http://localhost:4317`"));
         }
-        let exporter = SpanExporter::builder().with_tonic();
-        let exporter = match endpoint {
-            Some(endpoint) => exporter.with_endpoint(endpoint),
-            None => exporter,
-        };
-        let exporter = exporter.build().map_err(|error| {
-            Failure::usage(format!("traces cannot be sent: {error}"))
-                .help("give --otlp-endpoint a plain `http://host:port` that takes OTLP over gRPC")
-        })?;
+        let exporter = exporter(endpoint).unwrap_or_else(|reason| {
+            tracing::warn!(reason, "cannot export traces; the broker runs without them");
+            None
+        });
+        let Some(exporter) = exporter else { return Ok(Traces(None)) };
         let resource = Resource::builder()
             .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")));
-        let is_named = is_set(NAME_VARIABLES[0])
+        let is_named = variable(NAME_VARIABLES[0]).is_some()
             || std::env::var(NAME_VARIABLES[1]).is_ok_and(|text| text.contains("service.name="));
         let resource = if is_named { resource } else { resource.with_service_name("danube") };
         let provider = SdkTracerProvider::builder()

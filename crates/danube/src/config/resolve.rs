@@ -236,12 +236,12 @@ impl Check<'_> {
     }
 
     fn endpoint(&self, url: String) -> Result<String, Failure> {
-        let rest = url.strip_prefix("http://");
+        let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
         match rest.map(|rest| rest.trim_end_matches('/')) {
             Some(host) if !host.is_empty() && !host.contains([' ', '/']) => Ok(url),
             _ => Err(self
-                .refuse("otlp_endpoint", url.escape_debug(), "is not an http address")
-                .help("give the gRPC address of a collector, such as `http://localhost:4317`; for TLS run one beside the broker")),
+                .refuse("otlp_endpoint", url.escape_debug(), "is not an http or https address")
+                .help("give the gRPC address of a collector, such as `http://localhost:4317`")),
         }
     }
 

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 use tokio::task::block_in_place;
 use tonic::transport::server::TcpIncoming;
+use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 const TOPIC: &str = "/default/traced";
@@ -54,12 +55,16 @@ impl TraceService for Receiver {
 impl Receiver {
     /// Listens; answers where.
     async fn listen(&self) -> String {
+        format!("http://{}", self.listen_with(Server::builder()).await)
+    }
+
+    async fn listen_with(&self, mut server: Server) -> std::net::SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound");
         let service = TraceServiceServer::new(self.clone());
-        let server = tonic::transport::Server::builder().add_service(service);
+        let server = server.add_service(service);
         tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
-        format!("http://{address}")
+        address
     }
 
     fn spans(&self) -> Vec<(String, Span)> {
@@ -231,4 +236,78 @@ async fn a_collector_that_is_not_there_costs_no_message() {
     let status = block_in_place(|| node.terminate());
     assert!(status.success(), "{status}: {}", node.stderr());
     assert!(node.stderr().contains("BatchSpanProcessor.ExportError"), "{}", node.stderr());
+}
+
+/// Runs a broker with these variables for one traced publish, and returns its log.
+async fn publish_traced(variables: &[String], flags: &[&str]) -> String {
+    let under: Vec<&str> =
+        ["env"].into_iter().chain(variables.iter().map(String::as_str)).collect();
+    let mut node = block_in_place(|| Node::start_under(&under, flags));
+    let at = node.addresses().clone();
+    Control::connect(&at.admin).await.create_topic(TOPIC, "task_queue").await;
+    let mut wire = Wire::connect(&at.broker).await;
+    let producer = wire.create_producer(TOPIC, "p").await.expect("created");
+    let mut sent = message(TOPIC, producer, "p", b"traced".to_vec());
+    let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+    sent.attributes.insert("traceparent".to_owned(), parent.to_owned());
+    wire.send(sent).await.expect("stored");
+    assert!(block_in_place(|| node.terminate()).success());
+    node.stderr()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn traces_reach_a_collector_over_tls() {
+    let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+    let now = danube_core::WallMs(now * 1_000);
+    let authority = danube_keys::ClusterSecret::generate().authority();
+    let ca = authority.certificate(now);
+    let issued = authority.issue(&["127.0.0.1".try_into().expect("an address")], now);
+    let home = tempfile::tempdir().expect("a directory");
+    let file = |variable: &str, content: &str| {
+        let path = home.path().join(variable);
+        std::fs::write(&path, content).expect("written");
+        format!("{variable}={}", path.display())
+    };
+    let tls = ServerTlsConfig::new()
+        .identity(Identity::from_pem(&issued.certificate, issued.key.as_str()));
+    let mutual = tls.clone().client_ca_root(Certificate::from_pem(&ca));
+    let receiver = Receiver::default();
+    let listen = async |tls| {
+        let server = Server::builder().tls_config(tls).expect("a certificate");
+        format!("https://{}", receiver.listen_with(server).await)
+    };
+
+    let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT={}", listen(tls).await);
+    let log = publish_traced(&[endpoint, file("SSL_CERT_FILE", &ca)], &[]).await;
+    assert_eq!(receiver.spans().len(), 1, "by the system's trust store: {log}");
+
+    let variables = [
+        file("OTEL_EXPORTER_OTLP_CERTIFICATE", &ca),
+        file("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", &issued.certificate),
+        file("OTEL_EXPORTER_OTLP_TRACES_CLIENT_KEY", &issued.key),
+    ];
+    let log = publish_traced(&variables, &["--otlp-endpoint", &listen(mutual).await]).await;
+    assert_eq!(receiver.spans().len(), 2, "by mutual TLS: {log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn variables_that_cannot_be_followed_turn_traces_off_and_the_broker_starts() {
+    let receiver = Receiver::default();
+    let endpoint = receiver.listen().await;
+    let secure =
+        format!("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT={}", endpoint.replace("http", "https"));
+    for (variables, warning) in [
+        (&["OTEL_TRACES_EXPORTER=none"][..], None),
+        (&["OTEL_TRACES_EXPORTER=zipkin"], Some("only otlp")),
+        (&["OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf"], Some("only grpc")),
+        (&["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=http://a b"], Some("is no URL")),
+        (&[&secure, "OTEL_EXPORTER_OTLP_CERTIFICATE=/nonexistent"], Some("cannot read")),
+    ] {
+        let mut all = vec![format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}")];
+        all.extend(variables.iter().map(ToString::to_string));
+        let log = publish_traced(&all, &[]).await;
+        assert_eq!(log.contains("cannot export traces"), warning.is_some(), "{variables:?}: {log}");
+        assert!(log.contains(warning.unwrap_or_default()), "{variables:?}: {log}");
+        assert_eq!(receiver.spans().len(), 0, "{variables:?}");
+    }
 }
