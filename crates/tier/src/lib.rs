@@ -10,6 +10,7 @@
 mod away;
 mod base;
 mod buffer;
+mod causes;
 mod cost;
 mod inherit;
 mod objects;

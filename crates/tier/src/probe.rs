@@ -102,7 +102,7 @@ enum Failed {
 
 impl From<Error> for Failed {
     fn from(error: Error) -> Failed {
-        Failed::Silent(error.to_string())
+        Failed::Silent(crate::causes::with_causes(&error))
     }
 }
 

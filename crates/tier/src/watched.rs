@@ -3,6 +3,7 @@
 //! Law: what the store refuses because of its own rules, such as a second create, is an answer. A directory whose volume
 //! is gone is no store: what is written below its mount point would be on this machine's disk.
 
+use crate::causes::with_causes;
 use crate::place::{Backend, Place, PlaceError, Store};
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -76,7 +77,7 @@ impl Pulse {
         );
         match answer {
             _ if says => *self.failing[what as usize].lock() = None,
-            Err(error) => self.fail(what, &error.to_string()),
+            Err(error) => self.fail(what, &with_causes(error)),
             Ok(_) => {}
         }
     }
