@@ -19,6 +19,7 @@ use danube_tier::{
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -562,7 +563,12 @@ pub(crate) fn place_made(storage: &Storage, node: NodeId) -> Result<Place, Place
     let place = place(storage, node)?;
     if place.backend() == Backend::Filesystem && !node.is_alone() {
         // Never the shared one, whose volume may not be mounted. Who opens the place is told what is missing.
-        let _ = std::fs::create_dir(place.root());
+        if let Err(error) = std::fs::create_dir(place.root())
+            && !matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound)
+        {
+            let why = format!("cannot create the directory: {error}");
+            return Err(PlaceError::Closed { place: place.to_string(), why });
+        }
     }
     Ok(place)
 }

@@ -6,6 +6,7 @@
 
 use crate::{BrokerState, Catalog};
 use danube_core::ids::{NodeId, WallMs};
+use std::collections::BTreeMap;
 
 /// A member of the consensus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +18,9 @@ pub struct Presence {
     /// Whether it answers.
     pub is_alive: bool,
 }
+
+/// The folders in a shared directory that one broker cannot use: the cause, by the folder's owner.
+type UnusableFolders = BTreeMap<NodeId, String>;
 
 /// How a cluster does.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,19 +51,42 @@ fn topics(count: usize) -> String {
 impl Catalog {
     /// How the cluster of these members does.
     pub fn diagnose(&self, members: &[Presence], now: WallMs) -> Diagnosis {
+        self.diagnose_with_folders(members, &BTreeMap::new(), now)
+    }
+
+    /// Diagnoses a cluster whose brokers have checked their access to a shared directory. In
+    /// `checks`, a broker that did not report has `None`.
+    pub fn diagnose_with_folders(
+        &self,
+        members: &[Presence],
+        checks: &BTreeMap<NodeId, Option<UnusableFolders>>,
+        now: WallMs,
+    ) -> Diagnosis {
         if self.brokers.is_empty() {
             let what = "This broker is alone: while it is away, nothing is served.";
             let next = "for a cluster, start it with --mode cluster, and others with --join";
             return Diagnosis { health: "healthy", findings: vec![finding(what, next)] };
         }
         let mut findings: Vec<_> = members.iter().filter_map(|it| self.trouble(it, now)).collect();
+        findings.extend(
+            checks.iter().filter_map(|(node, check)| folder_finding(*node, check.as_ref()?)),
+        );
         let (has_quorum, votes) = votes(members);
         let health = match (has_quorum, findings.is_empty()) {
             (false, _) => "no quorum",
             (true, false) => "degraded",
             (true, true) => "healthy",
         };
-        findings.extend([votes, self.durability()]);
+        findings.push(votes);
+        // Not a fault: during a rolling upgrade, brokers of an earlier version cannot report.
+        findings.extend(checks.iter().filter(|(_, check)| check.is_none()).map(|(node, _)| {
+            finding(
+                format!("Broker {node} has not confirmed its access to the shared directory."),
+                "",
+            )
+        }));
+        let is_usable = checks.values().all(|check| check.as_ref().is_some_and(BTreeMap::is_empty));
+        findings.extend(self.durability(is_usable));
         let idle = self
             .brokers()
             .filter(|(_, it)| it.state != BrokerState::Active && it.away_since.is_none());
@@ -110,13 +137,14 @@ impl Catalog {
     }
 
     /// What topics survive.
-    fn durability(&self) -> Finding {
+    fn durability(&self, is_storage_usable: bool) -> Option<Finding> {
         let pinned: usize = self.brokers().map(|(node, _)| self.pinned(node).count()).sum();
-        match (pinned, self.storage()) {
+        Some(match (pinned, self.storage()) {
             (_, None) => finding(
                 "There is no shared storage: topics that keep messages wait for their broker while it is away.",
                 "danube ctl cluster storage object-store, or shared-fs",
             ),
+            (0, Some(_)) if !is_storage_usable => return None,
             (0, Some(_)) => finding("Every topic goes on elsewhere when its broker is lost.", ""),
             (_, Some(_)) => finding(
                 format!(
@@ -125,8 +153,29 @@ impl Catalog {
                 ),
                 "danube ctl topics configure TOPIC --persistence wal_shipped",
             ),
-        }
+        })
     }
+}
+
+/// Describes the folders that one broker cannot use, with the cause for the first.
+fn folder_finding(node: NodeId, unusable: &UnusableFolders) -> Option<Finding> {
+    let what = match unusable.get(&node) {
+        Some(cause) => format!(
+            "Broker {node} cannot use its own folder in the shared directory, so its topics cannot \
+             fail over: {cause}."
+        ),
+        None => {
+            let cause = unusable.values().next()?;
+            let owners: Vec<_> = unusable.keys().map(|owner| format!("broker {owner}")).collect();
+            format!(
+                "Broker {node} cannot take over the topics of {}: {cause}.",
+                owners.join(" or ")
+            )
+        }
+    };
+    let next = "mount the same directory on every machine and run all brokers with the same uid; \
+                under systemd, add the directory to ReadWritePaths";
+    Some(finding(what, next))
 }
 
 /// Whether there is a quorum, and how many more votes may be lost.

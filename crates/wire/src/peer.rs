@@ -17,6 +17,8 @@ pub const PUBLISH: &str = "/danube.peer.v1.Peer/Publish";
 pub const LOAD: &str = "/danube.peer.v1.Peer/Load";
 /// Asks with an empty letter how many files of a broker's log are in the shared store only. At the port for clients.
 pub const AWAY: &str = "/danube.peer.v1.Peer/Away";
+/// Asks with an empty request which folders of a shared directory a broker cannot use. At the port for clients.
+pub const CHECK_FOLDERS: &str = "/danube.peer.v1.Peer/CheckFolders";
 /// Asks the owner of a topic what only it knows. At the port for clients.
 pub const INSPECT: &str = "/danube.peer.v1.Peer/Inspect";
 /// Hands calls of clients on, as a stream of [`Tunnelled`] each way. At the port for clients.

@@ -4,6 +4,7 @@
 
 use super::cluster::state;
 use crate::clock::Clock;
+use crate::cluster::folders;
 use crate::context::Context;
 use danube_catalog::change::LEVEL;
 use danube_catalog::{Catalog, Diagnosis, Finding, Presence, Topic};
@@ -23,7 +24,9 @@ pub(super) async fn call(
     let presence =
         |it: &Member| Presence { node: it.node, votes: it.votes, is_alive: it.is_alive() };
     let present: Vec<Presence> = members.iter().map(presence).collect();
-    let Diagnosis { health, findings } = view.diagnose(&present, Clock::wall());
+    let checks = folders::check_all(context, &present).await;
+    let Diagnosis { health, findings } =
+        view.diagnose_with_folders(&present, &checks, Clock::wall());
     let findings = findings.into_iter().map(|Finding { what, next }| ClusterFinding { what, next });
     let mut moving = view.topics().filter_map(|(name, topic)| moving(&view, name, topic));
     let moves: Vec<TopicMove> = moving.by_ref().take(MOVES_MAX).collect();

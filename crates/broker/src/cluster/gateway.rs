@@ -68,6 +68,7 @@ pub(crate) struct Brokers {
     pub(super) lease: Arc<Lease>,
     /// For what this broker reports to them.
     pub(super) meter: Meter,
+    pub(super) folders_passed: super::folders::LastPass,
     /// Its log does not answer, so it counts as away.
     pub(crate) is_stalled: watch::Sender<bool>,
 }
@@ -96,6 +97,7 @@ impl Brokers {
             lease: Arc::default(),
             held: Semaphore::new(HELD_MAX),
             meter: Meter::default(),
+            folders_passed: Arc::default(),
             is_stalled: watch::Sender::new(false),
         }
     }

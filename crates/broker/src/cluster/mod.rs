@@ -12,6 +12,7 @@ pub(crate) mod away;
 pub(crate) mod copies;
 pub(crate) mod drain;
 mod failover;
+pub(crate) mod folders;
 pub(crate) mod gateway;
 pub(crate) mod inspect;
 pub(crate) mod lease;

@@ -3,11 +3,11 @@
 //!
 //! Law: where tokens are asked for, only brokers are answered; and no call outlasts the broker that it went to.
 
-use super::{away, copies, inspect, letters, load, transfer};
+use super::{away, copies, folders, inspect, letters, load, transfer};
 use crate::node::Node;
 use crate::topics::Topics;
 use danube_core::{Fault, NodeId};
-use danube_wire::peer::{AWAY, INSPECT, LOAD, Letter, PUBLISH, TAKE};
+use danube_wire::peer::{AWAY, CHECK_FOLDERS, INSPECT, LOAD, Letter, PUBLISH, TAKE};
 use danube_wire::status::to_status;
 use danube_wire::unary::Message;
 use futures::future::BoxFuture;
@@ -28,6 +28,7 @@ pub(crate) fn serve(topics: &Arc<Topics>) -> axum::Router {
         .merge(route(topics, PUBLISH, |topics, it| copies::take(topics, it).map_ok(done).boxed()))
         .merge(route(topics, LOAD, |topics, it| load::tell(topics, it).boxed()))
         .merge(route(topics, AWAY, |topics, it| away::tell(topics, it).boxed()))
+        .merge(route(topics, CHECK_FOLDERS, |topics, it| folders::respond(topics, it).boxed()))
         .merge(route(topics, INSPECT, |topics, it| inspect::tell(topics, it).boxed()))
 }
 

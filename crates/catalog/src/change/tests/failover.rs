@@ -80,6 +80,28 @@ fn a_cluster_stays_at_its_level_until_it_is_raised() {
 }
 
 #[test]
+fn failover_is_promised_only_if_every_broker_can_use_the_shared_directory() {
+    let diagnose = |unusable: Option<&[u64]>| {
+        let members =
+            [7, 8, 9].map(|node| Presence { node: NodeId(node), votes: true, is_alive: true });
+        let refusal = |owner: &u64| (NodeId(*owner), format!("cannot read folder {owner}"));
+        let unusable = unusable.map(|owners| owners.iter().map(refusal).collect());
+        let checks = [(NodeId(7), unusable)].into();
+        let found = shared().diagnose_with_folders(&members, &checks, WallMs(1));
+        let findings = found.findings.iter().map(|finding| finding.what.as_str());
+        let findings: Vec<_> = findings.filter(|what| !what.contains("voting")).collect();
+        format!("{}: {}\n", found.health, findings.join(" "))
+    };
+    expect![[r#"
+        healthy: Every topic goes on elsewhere when its broker is lost.
+        degraded: Broker 7 cannot take over the topics of broker 8 or broker 9: cannot read folder 8.
+        degraded: Broker 7 cannot use its own folder in the shared directory, so its topics cannot fail over: cannot read folder 7.
+        healthy: Broker 7 has not confirmed its access to the shared directory.
+    "#]]
+    .assert_eq(&[Some(&[][..]), Some(&[8, 9]), Some(&[7, 8]), None].map(diagnose).concat());
+}
+
+#[test]
 fn it_is_told_what_a_cluster_survives_and_what_to_do() {
     let mut catalog = shared();
     let told = |catalog: &Catalog, alive: &[u64]| {
