@@ -13,8 +13,9 @@ use crate::clock::Clock;
 use crate::cluster::{self, Joining};
 use crate::connections::{self, Connections, Door, Seats};
 use crate::context::Context;
+use crate::data_dir;
 use crate::doors;
-use crate::http;
+use crate::http::{self, BrowserGuard};
 use crate::inside::{self, Called, Inside};
 use crate::node::Addresses;
 use crate::options::BrokerOptions;
@@ -101,6 +102,14 @@ pub enum StartError {
         /// The directory.
         path: PathBuf,
         /// What the system said.
+        error: std::io::Error,
+    },
+    /// The log's directory cannot be made.
+    #[error("cannot use the log directory {}: {error}; choose one that this user can write with --wal-dir (under systemd, add it to ReadWritePaths)", path.display())]
+    LogDir {
+        /// The directory.
+        path: PathBuf,
+        /// The cause.
         error: std::io::Error,
     },
     /// The catalog cannot be opened.
@@ -194,6 +203,8 @@ impl Broker {
             let accept = AcceptLog { last_start, is_empty: last_start.0 == 0 };
             meta.propose(accept, Clock::wall()).await?;
         }
+        data_dir::create_private(&log_dir)
+            .map_err(|error| StartError::LogDir { path: log_dir.clone(), error })?;
         let incarnation = start_incarnation(&meta).await?;
         for namespace in &options.bootstrap_namespaces {
             create_namespace(&meta, namespace).await?;
@@ -264,6 +275,7 @@ impl Broker {
             }
         }
         let router = http::router(Arc::clone(&self.context)).merge(pages);
+        let router = BrowserGuard::of_broker(at.http, &self.context.options).protect(router);
         self.serve_at(
             doors::tell_callers(router, at),
             doors::may_be_read(self.context.options.security.open_metrics),
@@ -294,6 +306,7 @@ impl Broker {
         here: SocketAddr,
     ) {
         let router = doors::tell_strangers(routes, here, self.addresses());
+        let router = BrowserGuard::of_broker(here, &self.context.options).protect_grpc(router);
         let tls = if self.context.brokers.is_some() {
             TlsServer::mutual_config
         } else {
@@ -444,8 +457,7 @@ fn check(options: &BrokerOptions) -> Result<(), StartError> {
 }
 
 fn make_dir(path: &Path) -> Result<(), StartError> {
-    std::fs::create_dir_all(path)
-        .map_err(|error| StartError::DataDir { path: path.to_owned(), error })
+    data_dir::prepare(path).map_err(|error| StartError::DataDir { path: path.to_owned(), error })
 }
 
 /// The address that clients are told.

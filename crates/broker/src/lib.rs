@@ -19,6 +19,7 @@ mod clock;
 mod cluster;
 mod connections;
 mod context;
+mod data_dir;
 mod doors;
 mod guard;
 mod http;
@@ -48,6 +49,7 @@ mod wal;
 
 pub use broker::{Broker, StartError, StopError};
 pub use danube_meta::{CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, FILE_NAME as CATALOG_FILE_NAME};
+pub use http::BrowserGuard;
 pub use inside::Inside;
 pub use logs::{LogLine, Logs};
 pub use metrics::{metrics_contract, metrics_page};

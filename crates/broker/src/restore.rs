@@ -12,6 +12,7 @@
 use crate::clock::Clock;
 use crate::cluster;
 use crate::context::Context;
+use crate::data_dir;
 use crate::options::BrokerOptions;
 use crate::storage;
 use danube_catalog::change::{Command, ConfigureStorage, ConfigureWriteBuffer};
@@ -104,7 +105,9 @@ pub async fn restore(
     if !brokers.is_empty() && (!is_first || owner == Owner::Stays) {
         return Err(RestoreFailed::Cluster(place.to_string()));
     }
-    std::fs::create_dir_all(&log)
+    data_dir::prepare(&options.data_dir)
+        .map_err(|error| RestoreFailed::Disk { path: options.data_dir.clone(), error })?;
+    data_dir::create_private(&log)
         .map_err(|error| RestoreFailed::Disk { path: log.clone(), error })?;
     UNFINISHED.write(&OsDisk, &log)?;
     let buffered = |beside: &[u8]| {

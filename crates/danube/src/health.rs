@@ -48,7 +48,9 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 
 async fn ask(address: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
-    let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    // A loopback listener refuses names that it does not know.
+    let host = stream.peer_addr()?;
+    let request = format!("GET /readyz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
     // Who listens there and breaks off is something else than a broker; what it said tells.

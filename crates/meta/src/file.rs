@@ -15,8 +15,9 @@ use redb::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File as OsFile, TryLockError};
+use std::fs::{File as OsFile, Permissions, TryLockError};
 use std::ops::{Bound, RangeBounds};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -393,6 +394,11 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, MetaError> {
         // Else a file that was altered behind our back is trusted, and trips us later.
         .set_check_integrity_on_open(true)
         .create(path)
+        .inspect(|_| {
+            // It holds storage credentials, and a copy keeps the mode. Only the owner may change
+            // that; the broker restricts the directory as well, and warns where it cannot.
+            let _ = std::fs::set_permissions(path, Permissions::from_mode(0o600));
+        })
         .map_err(|error| match error {
             DatabaseError::DatabaseAlreadyOpen => MetaError::InUse { dir: dir.to_path_buf() },
             DatabaseError::Storage(StorageError::Io(ref io))

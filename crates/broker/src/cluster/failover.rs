@@ -11,6 +11,7 @@
 use super::transfer::{begin, copy, first_needed, paste};
 use super::{AGAIN, blocking};
 use crate::clock::Clock;
+use crate::data_dir;
 use crate::storage;
 use crate::topics::Topics;
 use danube_catalog::change::{CopiedTopic, TakeOver};
@@ -138,6 +139,10 @@ impl Restored {
         orphans: &[Orphan],
         dir: &Path,
     ) -> Result<Restored, Fault> {
+        let scratch = scratch(topics);
+        data_dir::create_private(&scratch).map_err(|error| {
+            Fault::retry(format!("cannot create {}: {error}", scratch.display()))
+        })?;
         let disk = AwayDisk::new(Arc::new(ScratchDisk), Handle::current());
         let called_off = topics.until(|view| !orphans.iter().any(|it| it.is_pending_in(view)));
         let was_shipped = Handle::current().block_on(async {

@@ -7,6 +7,7 @@
 use super::Links;
 use crate::broker::{StartError, server};
 use crate::connections::{Door, Seats};
+use crate::http::BrowserGuard;
 use axum::extract::Request;
 use axum::response::IntoResponse;
 use axum::routing::post;
@@ -105,14 +106,16 @@ where
 
 async fn run(listener: std::net::TcpListener, tls: Option<TlsServer>, gate: Gate, desk: Post) {
     // From here on it belongs to the runtime of this thread.
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
+    let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
+    let (listener, address) = match bound {
+        Ok(bound) => bound,
         Err(error) => return tracing::error!(%error, "other brokers cannot connect"),
     };
     let router = route(ASK, gate, move |letter: Letter| {
         let desk = desk.clone();
         async move { Ok(Letter { body: desk.answer(&letter.body).await.into() }) }
     });
+    let router = BrowserGuard::new(address).protect_grpc(router);
     let door = Door::new(
         listener,
         &Seats::of_brokers(tls.is_some()),

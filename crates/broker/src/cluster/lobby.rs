@@ -4,6 +4,8 @@
 
 use crate::broker::{StartError, server};
 use crate::connections::{Door, Seats};
+use crate::http::BrowserGuard;
+use crate::options::BrokerOptions;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
@@ -27,7 +29,7 @@ const STATUS: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
 /// Answers at the addresses of `doors`, until it is dropped.
 pub(super) async fn serve(
     doors: [&TcpListener; 2],
-    tls: Option<&TlsServer>,
+    options: &BrokerOptions,
     raft_addr: &str,
     told: watch::Receiver<Option<Waiting>>,
 ) -> Result<Infallible, StartError> {
@@ -42,7 +44,10 @@ pub(super) async fn serve(
             .route("/healthz", get(|| async { "ok\n" }))
             .route("/readyz", get(move || async move { refuse_http(&ready) }))
             .fallback(move |request: Request| answer(rest.clone(), raft.clone(), request));
-        let door = Door::new(copy, &Seats::of_brokers(false), tls.map(TlsServer::config));
+        let guard = BrowserGuard::of_broker(door.local_addr().map_err(failed)?, options);
+        let router = guard.protect_grpc(router);
+        let tls = options.security.tls.as_ref().map(TlsServer::config);
+        let door = Door::new(copy, &Seats::of_brokers(false), tls);
         let over = over.clone().cancelled_owned();
         tokio::spawn(async move {
             let router = server().add_routes(Routes::from(router));

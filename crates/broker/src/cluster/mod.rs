@@ -116,7 +116,7 @@ impl Joining<'_> {
         let meta = MetaOptions::new(options.data_dir.join("raft"));
         let opening = Meta::open_in_cluster(meta, joining);
         tokio::pin!(opening);
-        let lobby = lobby::serve(doors, options.security.tls.as_ref(), &raft, told.clone());
+        let lobby = lobby::serve(doors, options, &raft, told.clone());
         tokio::pin!(lobby);
         loop {
             tokio::select! {

@@ -5,6 +5,10 @@
 //!
 //! Law: nothing here changes anything that is kept, and nothing here waits for a topic or a disk.
 
+mod browser_guard;
+
+pub use browser_guard::BrowserGuard;
+
 use crate::context::Context;
 use crate::guard::{Question, admit};
 use axum::Router;

@@ -20,6 +20,7 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use danube_broker::BrowserGuard;
 use danube_ops::tools::Level;
 use rmcp::ServiceExt;
 use rmcp::transport::streamable_http_server::session::local::LocalSessionManager;
@@ -121,23 +122,15 @@ async fn http(
     };
     let listener = TcpListener::bind(address).await.map_err(refused)?;
     let bound = listener.local_addr().map_err(refused)?;
-    let config = StreamableHttpServerConfig::default();
+    // `BrowserGuard` checks both `Host` and `Origin`, as on the broker's listeners.
+    let config = StreamableHttpServerConfig::default().disable_allowed_hosts();
     let stop = config.cancellation_token.clone();
-    // Pages of strangers must not talk to it through a browser that resolves their name to here.
-    let config = match address.ip().is_unspecified() {
-        true => config.disable_allowed_hosts(),
-        false => config.with_allowed_hosts([
-            "localhost".to_owned(),
-            "127.0.0.1".to_owned(),
-            "::1".to_owned(),
-            bound.ip().to_string(),
-        ]),
-    };
     let sessions = Arc::new(LocalSessionManager::default());
     let service = StreamableHttpService::new(move || Ok(server()), sessions, config);
     let router = Router::new()
         .nest_service("/mcp", service)
         .layer(middleware::from_fn_with_state(token.map(Arc::<str>::from), authorised));
+    let router = BrowserGuard::new(bound).protect(router);
     let mut signals = Signals::listen()?;
     output::line(format!("danube mcp ready http=http://{bound}/mcp"))?;
     let ending = async move {

@@ -6,6 +6,8 @@ use danube_catalog::Catalog;
 use danube_core::Incarnation;
 use danube_store::{Store, StoreOptions};
 use danube_tier::{Owner, restore};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
@@ -30,7 +32,10 @@ impl Source {
     pub(super) async fn take(self) -> Result<Copy, Failure> {
         let place = self.at.place()?;
         let scratch = self.scratch.unwrap_or_else(std::env::temp_dir);
-        let dir = tempfile::Builder::new().prefix("danube-tier-").tempdir_in(&scratch);
+        let dir = tempfile::Builder::new()
+            .prefix("danube-tier-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(&scratch);
         let dir = dir.map_err(|error| {
             Failure::refused(format!("no directory can be made in {}: {error}", scratch.display()))
         })?;

@@ -5,6 +5,7 @@
 mod apply;
 mod bad_input;
 mod bench;
+mod browser_origin;
 mod cases;
 mod cli;
 mod cluster;
@@ -21,6 +22,7 @@ mod disk_full;
 mod doctor;
 mod doors;
 mod failing_disk;
+mod file_modes;
 mod harness;
 mod limits;
 mod load;
