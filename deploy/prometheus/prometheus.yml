@@ -1,4 +1,4 @@
-# Scrapes one broker on this machine and evaluates the alerts beside this file. Prometheus 2.26 or
+# Scrapes one broker on this machine and evaluates the alerts beside this file. Prometheus 2.28 or
 # later: `prometheus --config.file prometheus.yml`.
 global:
   scrape_interval: 15s

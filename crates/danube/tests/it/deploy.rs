@@ -87,3 +87,28 @@ fn panels_have_names_of_their_own_and_do_not_overlap() {
         }
     }
 }
+
+#[test]
+fn the_prometheus_example_names_a_version_that_knows_its_keys() {
+    let example = text("deploy/prometheus/prometheus.yml");
+    let (_, version) = example.split_once("Prometheus 2.").expect("it names a version");
+    let minor: u32 =
+        version.split(' ').next().and_then(|minor| minor.parse().ok()).expect("a number");
+    // The release of Prometheus 2 that introduced each key.
+    let since = |key: &str| match key {
+        "global"
+        | "scrape_interval"
+        | "evaluation_interval"
+        | "rule_files"
+        | "scrape_configs"
+        | "job_name"
+        | "static_configs"
+        | "targets"
+        | "sample_limit" => 0,
+        "body_size_limit" => 28,
+        new => panic!("look up which version introduced `{new}`"),
+    };
+    let lines = example.lines().map(|line| line.trim_start_matches([' ', '-']));
+    let keys = lines.filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(':'));
+    assert_eq!(keys.map(|(key, _)| since(key)).max(), Some(minor));
+}
