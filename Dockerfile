@@ -14,7 +14,13 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && cp target/dist/danube /usr/local/bin/danube
 
 FROM debian:bookworm-slim
-RUN useradd --system --user-group --uid 10001 --no-create-home --home-dir /var/lib/danube \
+# Object stores and trace collectors are verified against the CA certificates, which the base image
+# lacks. Their version is not pinned, so that each build has the current ones.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --system --user-group --uid 10001 --no-create-home --home-dir /var/lib/danube \
         --shell /usr/sbin/nologin danube \
     && install -d -o danube -g danube -m 0750 /var/lib/danube /var/lib/danube-shared
 COPY --from=build /usr/local/bin/danube /usr/bin/danube

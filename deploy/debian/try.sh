@@ -28,7 +28,8 @@ before=$(in_copy sh -c 'ls -d /etc/danube /var/lib/danube /usr/bin/danube /usr/s
 
 echo "-- install"
 in_copy dpkg --install /danube.deb
-[ "$(in_copy stat -c '%U:%G %a' /var/lib/danube)" = 'danube:danube 750' ] || fail 'the data directory'
+[ "$(in_copy stat -c '%U:%G %a' /var/lib/danube)" = 'danube:danube 710' ] || fail 'the data directory'
+in_copy dpkg-query --show --showformat='${Depends}' danube | grep -qw ca-certificates || fail 'no dependency on ca-certificates'
 in_copy danube version --json
 in_copy test -L /etc/systemd/system/multi-user.target.wants/danube.service || fail 'not enabled'
 
@@ -61,6 +62,7 @@ in_copy danube produce --service-addr "$client" --topic /default/jobs --message 
 kill -TERM "$broker"
 wait "$broker" || fail "it did not stop well: $(cat /mnt/log)"
 [ "$(in_copy stat -c %U /var/lib/danube/wal)" = danube ] || fail 'the log belongs to somebody else'
+[ "$(in_copy stat -c %a /var/lib/danube)" = 700 ] || fail 'the data directory is not private'
 
 echo "-- remove"
 in_copy dpkg --remove danube

@@ -3,6 +3,7 @@ them: Helm's own engine lints and renders, hadolint lints, and what comes out is
 binary named by DANUBE_BIN.
 """
 
+import http.server
 import json
 import os
 import pathlib
@@ -10,6 +11,9 @@ import re
 import subprocess
 import sys
 import tempfile
+import threading
+import time
+import tomllib
 import unittest
 
 import helm_python
@@ -19,9 +23,45 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy" / "helm" / "danube"
 
 
-def render(values=None, namespace="queues"):
+def render_upgrade(chart, values, installed):
+    """Renders against an API server on loopback that has the stateful set `installed`."""
+    resources = [{"name": "statefulsets", "kind": "StatefulSet", "namespaced": True, "verbs": ["get"]}]
+    objects = {
+        "/apis/apps/v1": {"kind": "APIResourceList", "groupVersion": "apps/v1", "resources": resources},
+        "/apis/apps/v1/namespaces/queues/statefulsets/shop-danube": installed,
+    }
+
+    class Api(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            found = objects.get(self.path.split("?")[0])
+            self.send_response(200 if found else 404)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(found).encode())
+
+        def log_message(self, *_):
+            pass
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Api) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        kubeconfig = {
+            "apiVersion": "v1", "kind": "Config", "current-context": "test",
+            "clusters": [{"name": "test", "cluster": {"server": f"http://127.0.0.1:{server.server_port}"}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test"}}],
+        }
+        try:
+            with helm_python.Config(kubeconfig_content=json.dumps(kubeconfig), storage_driver="memory") as config:
+                return config.render(chart, values, name="shop", namespace="queues", is_upgrade=True)
+        finally:
+            server.shutdown()
+
+
+def render(values=None, namespace="queues", installed=None):
     with helm_python.Chart.load(str(CHART)) as chart:
-        files = chart.render(values or {}, name="shop", namespace=namespace, is_install=True)
+        if installed:
+            files = render_upgrade(chart, values or {}, installed["StatefulSet", "shop-danube"])
+        else:
+            files = chart.render(values or {}, name="shop", namespace=namespace, is_install=True)
     documents = {}
     for name, text in files.items():
         if name.endswith(".txt"):
@@ -91,6 +131,23 @@ class Chart(unittest.TestCase):
         self.assertEqual(claim["resources"]["requests"]["storage"], "100Gi")
         names = [entry["name"] for entry in spec["template"]["spec"]["containers"][0]["env"]]
         self.assertIn("OTEL_EXPORTER_OTLP_ENDPOINT", names)
+
+    def test_extra_volumes_are_mounted(self):
+        volume = {"name": "shared", "persistentVolumeClaim": {"claimName": "nfs"}}
+        mount = {"name": "shared", "mountPath": "/var/lib/danube-shared"}
+        documents = render({"extraVolumes": [volume], "extraVolumeMounts": [mount]})
+        pod = documents["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]
+        self.assertIn(volume, pod["volumes"])
+        self.assertIn(mount, pod["containers"][0]["volumeMounts"])
+        self.assertIn({"name": "tmp", "mountPath": "/tmp"}, pod["containers"][0]["volumeMounts"])
+
+    def test_upgrades_that_would_never_finish_are_refused_with_the_steps(self):
+        for before, after in [({}, {"brokers": 3}), ({}, {"brokers": 3, "clusterMode": True}), ({"brokers": 3}, {})]:
+            with self.assertRaisesRegex(helm_python.HelmError, "--set brokers=1,clusterMode=true", msg=after):
+                render(after, installed=render(before))
+        for before, after in [({}, {}), ({"brokers": 3}, {"brokers": 5}), ({"brokers": 3}, {"clusterMode": True})]:
+            with self.subTest(before=before, after=after):
+                self.assertEqual(render(after, installed=render(before)), render(after))
 
     def test_certificates_of_a_cluster_name_its_service(self):
         documents = render({"brokers": 3, "config": {"auth": {"mode": "auto-tls", "names": ["queue.example.org"]}}})
@@ -191,6 +248,51 @@ class Cluster(unittest.TestCase):
         self.assertEqual([len(status["consensus"][role]) for role in ("voters", "learners")], [3, 1])
         self.assertEqual([member["state"] for member in status["members"]], 4 * ["active"])
 
+    def test_a_single_broker_grows_to_three_voters_in_the_order_of_a_rolling_update(self):
+        home = tempfile.TemporaryDirectory()
+        self.addCleanup(home.cleanup)
+        hosts = [f"127.253.{os.getpid() % 250}.{11 + at}" for at in range(3)]
+        self.places = {f"shop-danube-{at}.shop-danube-headless.queues.svc": host for at, host in enumerate(hosts)}
+        self.places["shop-danube.queues.svc"] = hosts[0]
+        running = {}
+
+        def replace(documents, *ordinals):
+            container = documents["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]["containers"][0]
+            for at in ordinals:
+                if at in running:
+                    running[at].terminate()
+                    self.assertEqual(running[at].wait(), 0)
+                variables = {
+                    entry["name"]: self.here(entry["value"].replace("$(POD_NAME)", f"shop-danube-{at}")).replace("0.0.0.0", hosts[at])
+                    for entry in container["env"] if "value" in entry
+                }
+                variables["DANUBE_DATA_DIR"] = os.path.join(home.name, str(at))
+                running[at] = subprocess.Popen(
+                    [os.environ["DANUBE_BIN"], "start"], env=variables, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
+                )
+                self.addCleanup(running[at].communicate)
+                self.addCleanup(running[at].kill)
+            for at in ordinals:
+                self.assertTrue(running[at].stdout.readline().startswith("danube ready "))
+
+        endpoint = f"--endpoint http://{hosts[0]}:50051"
+        standalone = render()
+        replace(standalone, 0)
+        self.danube(f"ctl topics create /default/jobs --intent task_queue {endpoint}")
+        self.danube(f"ctl topics publish /default/jobs -m from-the-start {endpoint}")
+        one = render({"clusterMode": True}, installed=standalone)
+        replace(one, 0)
+        three = render({"brokers": 3}, installed=one)
+        replace(three, 1, 2)
+        replace(three, 0)
+        self.until(f"ctl cluster status {endpoint}", "3 of 3 voting brokers")
+        self.until(f"ctl topics peek /default/jobs --from earliest {endpoint}", "from-the-start")
+
+    def until(self, line, expected):
+        deadline = time.monotonic() + 90
+        while expected not in (output := self.danube(line)):
+            self.assertLess(time.monotonic(), deadline, output)
+
     def test_the_compose_file_makes_one_whose_topics_fail_over(self):
         services = yaml.safe_load((ROOT / "deploy" / "compose.yml").read_text())["services"]
         once = services.pop("storage")
@@ -200,8 +302,7 @@ class Cluster(unittest.TestCase):
         self.danube(" ".join(once["command"]))
         self.danube("ctl topics create /default/jobs --intent task_queue --endpoint http://localhost:6651")
         self.danube("produce -t /default/jobs -m job -s http://localhost:6651")
-        status = self.danube("ctl cluster status --endpoint http://localhost:6651")
-        self.assertIn("Every topic goes on elsewhere", status)
+        self.until("ctl cluster status --endpoint http://localhost:6651", "Every topic goes on elsewhere")
 
 
 class Image(unittest.TestCase):
@@ -224,6 +325,12 @@ class Image(unittest.TestCase):
             capture_output=True, text=True,
         )
         self.assertEqual(run.returncode, 3, run.stderr)
+
+    def test_image_and_package_bring_ca_certificates(self):
+        last_stage = self.dockerfile.rsplit("\nFROM ", 1)[1]
+        self.assertRegex(last_stage, r"apt-get install .* ca-certificates")
+        manifest = tomllib.loads((ROOT / "crates" / "danube" / "Cargo.toml").read_text())
+        self.assertIn("ca-certificates", manifest["package"]["metadata"]["deb"]["depends"].split(", "))
 
     def test_what_it_copies_is_there(self):
         for line in self.dockerfile.splitlines():

@@ -2,6 +2,10 @@
 # last brokers as docs/cluster.md says. With `auth`, all of them need the same DANUBE_CLUSTER_SECRET in `extraEnv`.
 brokers: 1
 
+# Runs a single broker as a cluster of one, which more brokers can join. A release that has one broker needs an upgrade
+# with this before one that raises `brokers`; one that has been a cluster needs it to go back to one broker.
+clusterMode: false
+
 image:
   repository: danube
   # The chart's appVersion when empty.
@@ -24,6 +28,11 @@ advertisedAddr: ""
 
 # More variables for the broker, such as OTEL_EXPORTER_OTLP_ENDPOINT.
 extraEnv: []
+
+# More volumes for the pods, and where the broker sees them: a ReadWriteMany claim as shared storage, a private CA, or
+# a file of credentials. The broker runs as user and group 10001.
+extraVolumes: []
+extraVolumeMounts: []
 
 service:
   type: ClusterIP

@@ -143,11 +143,27 @@ fn valkey(shell: &Shell, home: &Path, folder: &Path) -> Result<PathBuf> {
 pub fn deploy(ground: &Ground) -> Result<()> {
     let danube = build(ground)?;
     let shell = ground.shell()?;
+    systemd(&shell)?;
     let folder = ground.root.join("interop/deploy");
     let python = environment(&shell, &ground.target.join("interop-deploy"), &folder)?;
     shell.change_dir(&folder);
     cmd!(shell, "{python} -m unittest discover -v").env("DANUBE_BIN", danube).run()?;
     Ok(())
+}
+
+/// Installs systemd on a Debian machine that lacks it. The tests expand the unit's system call
+/// groups with `systemd-analyze`, and build the filter with libseccomp, which systemd depends on.
+fn systemd(shell: &Shell) -> Result<()> {
+    const NEEDED: &str = "the unit is tested with systemd-analyze and libseccomp: install them \
+                          (Debian's package is `systemd`)";
+    if cmd!(shell, "systemd-analyze --version").quiet().ignore_stdout().run().is_ok() {
+        return Ok(());
+    }
+    cmd!(shell, "apt-get update -qq").run().context(NEEDED)?;
+    cmd!(shell, "apt-get install -y -qq --no-install-recommends systemd")
+        .env("DEBIAN_FRONTEND", "noninteractive")
+        .run()
+        .context(NEEDED)
 }
 
 /// The binary, as the tests built it.

@@ -1,4 +1,5 @@
-{{- $isCluster := gt (int .Values.brokers) 1 }}
+{{- include "danube.checkUpgrade" . }}
+{{- $isCluster := include "danube.isCluster" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -120,10 +121,21 @@ spec:
             - name: config
               mountPath: /etc/danube
               readOnly: true
+            # For `danube tier verify` and `danube tier cat`; the root file system is read-only.
+            - name: tmp
+              mountPath: /tmp
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: config
           configMap:
             name: {{ include "danube.fullname" . }}
+        - name: tmp
+          emptyDir: {}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- if $isCluster }}
       topologySpreadConstraints:
         - maxSkew: 1
