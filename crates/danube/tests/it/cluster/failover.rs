@@ -66,10 +66,9 @@ fn a_topic_that_has_just_moved_outlives_its_new_machine_and_a_dead_voter_is_repl
     cluster.nodes[lost].restart();
     let new = cluster.id_of(lost);
     assert!(!cluster.ids.contains(&new), "an empty disk is another broker");
-    let promote = format!("cluster promote-node --node-id {new}");
-    assert!(cluster.ok("cluster status").contains(&promote));
-    cluster.ok(&promote);
-    assert!(cluster.ok("cluster status").contains("survives the loss of 1"));
+    cluster.until("it votes", |it| it.ok("cluster status").contains("survives the loss of 1"));
+    // A script that still promotes a seed node keeps working.
+    cluster.ok(&format!("cluster promote-node --node-id {new}"));
 }
 
 #[test]
