@@ -115,6 +115,15 @@ impl Client {
         self.cluster.schema_of_subject(subject, version).await
     }
 
+    /// Connects with the default settings of this library and returns the plain channel.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    #[doc(hidden)]
+    pub async fn raw_channel(url: &str) -> Result<tonic::transport::Channel, Error> {
+        Ok(Options::default().connector.connect_plain(url).await?)
+    }
+
     /// Begins a client with credentials or time limits of its own.
     ///
     /// ```no_run

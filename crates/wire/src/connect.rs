@@ -125,15 +125,23 @@ impl Connector {
     /// # Errors
     /// See [`ConnectError`].
     pub async fn connect(&self, url: &str) -> Result<Channel, ConnectError> {
-        let channel = self.endpoint(url)?.connect().await.map_err(|error| {
+        let channel = self.connect_plain(url).await?;
+        let (token, introduction) = (self.credentials.token.clone(), self.introduction.clone());
+        Ok(InterceptedService::new(channel, Authorization { token, introduction }))
+    }
+
+    /// Connects as [`connect`](Self::connect) does, but returns tonic's own channel, which sends no token.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    pub async fn connect_plain(&self, url: &str) -> Result<transport::Channel, ConnectError> {
+        self.endpoint(url)?.connect().await.map_err(|error| {
             let url = url.to_owned();
             match Cause::of(&error) {
                 Cause::Untrusted(why) => ConnectError::Untrusted { url, why },
                 Cause::Broken(why) => ConnectError::Unreachable { url, why },
             }
-        })?;
-        let (token, introduction) = (self.credentials.token.clone(), self.introduction.clone());
-        Ok(InterceptedService::new(channel, Authorization { token, introduction }))
+        })
     }
 
     /// Whether `url` and the credentials can be used, as far as that shows without connecting.

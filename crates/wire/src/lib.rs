@@ -24,6 +24,10 @@ pub mod stream;
 pub mod trace_context;
 pub mod unary;
 
+/// The build directory with the generated sources of [`proto`], for the test that reads the public API.
+#[doc(hidden)]
+pub const GENERATED_DIR: &str = env!("OUT_DIR");
+
 #[cfg(test)]
 mod tests {
     use expect_test::expect_file;

@@ -1,16 +1,22 @@
 //! Generated messages, clients and servers, one module per package.
 //!
-//! Their documentation is in the `.proto` files. The server of `ConsumerService` differs from a
-//! plain tonic one in a single place: its `ReceiveMessages` streams
-//! [`Delivery`](crate::delivery::Delivery) instead of a decoded message.
+//! Their documentation is in the `.proto` files. Clients and servers have the API of those that tonic
+//! generates, with three differences: a client's transport defaults to
+//! [`connect::Channel`](crate::connect::Channel), a server method that is not implemented answers
+//! `UNIMPLEMENTED`, and the server of `ReceiveMessages` streams [`Sent`](crate::delivery::Sent) instead of a
+//! decoded message.
+//!
+//! Messages gain fields from release to release, so build them with `..Default::default()`.
+
+mod consume;
+
+/// All `.proto` files as an encoded `google.protobuf.FileDescriptorSet`.
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/contract.binpb"));
 
 /// Package `danube`: what the official clients speak.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, rust_2018_idioms)]
 pub mod danube {
     include!(concat!(env!("OUT_DIR"), "/danube.rs"));
-    // The ordinary client and our own server of `ConsumerService`.
-    include!(concat!(env!("OUT_DIR"), "/consumer_service/danube.rs"));
-    include!(concat!(env!("OUT_DIR"), "/consumer_service/danube.ConsumerService.rs"));
 }
 
 /// Package `danube_schema`: the schema registry.
@@ -35,6 +41,8 @@ pub mod control {
 /// [`stream`](crate::stream) has the same with messages left encoded.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, rust_2018_idioms)]
 pub mod stream {
+    pub use super::consume::{ConsumeRequest, ConsumeResponse, Subscribe};
+
     include!(concat!(env!("OUT_DIR"), "/danube.stream.v1.rs"));
 }
 

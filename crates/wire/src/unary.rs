@@ -11,15 +11,21 @@ use crate::connect::Channel;
 use bytes::{Buf, Bytes};
 pub use prost::Message;
 use std::convert::Infallible;
-use std::future::{Ready, ready};
+use std::future::ready;
 use std::pin::Pin;
+use std::task::{Context, Poll};
 use tonic::body::Body;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
+use tonic::client::GrpcService;
+use tonic::codec::{
+    Codec, CompressionEncoding, DecodeBuf, Decoder, EnabledCompressionEncodings, EncodeBuf,
+    Encoder, Streaming,
+};
+use tonic::codegen::StdError;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::codegen::http::{Request as HttpRequest, Response as HttpResponse};
+use tonic::codegen::http::{Request as HttpRequest, Response as HttpResponse, Uri};
 use tonic::codegen::tokio_stream::Stream;
-use tonic::server::{StreamingService, UnaryService};
-use tonic::{Request, Response, Status};
+use tonic::server::UnaryService;
+use tonic::{GrpcMethod, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 /// A message on its way out.
@@ -93,18 +99,46 @@ pub fn decode<T: Message + Default>(bytes: Bytes) -> Result<T, Status> {
 
 /// What the generated clients have in common: a connection, and limits.
 #[derive(Debug, Clone)]
-pub struct Client(tonic::client::Grpc<Channel>);
+pub struct Client<C = Channel>(tonic::client::Grpc<C>);
 
-impl Client {
+impl<C> Client<C>
+where
+    C: GrpcService<Body>,
+    C::ResponseBody: http_body::Body<Data = Bytes> + Send + 'static,
+    <C::ResponseBody as http_body::Body>::Error: Into<StdError>,
+{
     /// A client on `channel`.
-    pub fn new(channel: Channel) -> Client {
+    pub fn new(channel: C) -> Self {
         Client(tonic::client::Grpc::new(channel))
+    }
+
+    /// Creates a client whose requests have the scheme and authority of `origin`.
+    pub fn with_origin(channel: C, origin: Uri) -> Self {
+        Client(tonic::client::Grpc::with_origin(channel, origin))
     }
 
     /// The same, which takes answers of up to `limit` bytes.
     #[must_use]
-    pub fn max_decoding_message_size(self, limit: usize) -> Client {
+    pub fn max_decoding_message_size(self, limit: usize) -> Self {
         Client(self.0.max_decoding_message_size(limit))
+    }
+
+    /// Limits requests to `limit` bytes.
+    #[must_use]
+    pub fn max_encoding_message_size(self, limit: usize) -> Self {
+        Client(self.0.max_encoding_message_size(limit))
+    }
+
+    /// Compresses requests.
+    #[must_use]
+    pub fn send_compressed(self, encoding: CompressionEncoding) -> Self {
+        Client(self.0.send_compressed(encoding))
+    }
+
+    /// Accepts compressed responses.
+    #[must_use]
+    pub fn accept_compressed(self, encoding: CompressionEncoding) -> Self {
+        Client(self.0.accept_compressed(encoding))
     }
 
     /// Calls the method `path`.
@@ -120,20 +154,11 @@ impl Client {
         R: Message + 'static,
         T: Message + Default,
     {
-        let answer = self.send(path, request.map(|message| Box::new(message) as Boxed)).await?;
+        let request = with_method(path, request.map(|message| Box::new(message) as Boxed));
+        // Boxed, so that the futures of the callers stay small.
+        let answer = Box::pin(self.forward(path, request)).await?;
         let (metadata, bytes, extensions) = answer.into_parts();
         Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
-    }
-
-    fn send<'a>(
-        &'a mut self,
-        path: &'static str,
-        request: Request<Boxed>,
-    ) -> Pin<Box<dyn Future<Output = Result<Response<Bytes>, Status>> + Send + 'a>> {
-        Box::pin(async move {
-            self.ready().await?;
-            self.0.unary(request, PathAndQuery::from_static(path), BytesCodec).await
-        })
     }
 
     /// Calls the method `path`, and leaves the answer as it comes: for who hands it on.
@@ -145,7 +170,8 @@ impl Client {
         path: &'static str,
         request: Request<Box<dyn Outgoing>>,
     ) -> Result<Response<Bytes>, Status> {
-        self.send(path, request).await
+        self.ready().await?;
+        self.0.unary(request, PathAndQuery::from_static(path), BytesCodec).await
     }
 
     /// The same for a method that answers with a stream.
@@ -176,7 +202,9 @@ impl Client {
     {
         self.ready().await?;
         let codec = ProstCodec::<R, T>::default();
-        self.0.server_streaming(request, PathAndQuery::from_static(path), codec).await
+        self.0
+            .server_streaming(with_method(path, request), PathAndQuery::from_static(path), codec)
+            .await
     }
 
     /// Calls the method `path`, with streams both ways.
@@ -194,13 +222,23 @@ impl Client {
     {
         self.ready().await?;
         let codec = ProstCodec::<R, T>::default();
-        self.0.streaming(request, PathAndQuery::from_static(path), codec).await
+        self.0.streaming(with_method(path, request), PathAndQuery::from_static(path), codec).await
     }
 
     async fn ready(&mut self) -> Result<(), Status> {
         let ready = self.0.ready().await;
-        ready.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))
+        ready.map_err(|error| {
+            Status::unknown(format!("the connection is not ready: {}", error.into()))
+        })
     }
+}
+
+/// Adds the extension by which interceptors learn which method is called.
+fn with_method<T>(path: &'static str, mut request: Request<T>) -> Request<T> {
+    if let Some((service, method)) = path.trim_start_matches('/').split_once('/') {
+        request.extensions_mut().insert(GrpcMethod::new(service, method));
+    }
+    request
 }
 
 /// What answers one call.
@@ -246,19 +284,99 @@ pub type Served = Pin<Box<dyn Future<Output = Result<HttpResponse<Body>, Infalli
 /// Has `request` answered by `handler`, or as a method that is not known where there is none. Requests
 /// of more than `limit` bytes are refused.
 pub fn serve(handler: Option<Handler>, request: HttpRequest<Body>, limit: Option<usize>) -> Served {
-    Box::pin(async move {
-        let Some(handler) = handler else { return Ok(Status::unimplemented("").into_http()) };
-        let grpc = tonic::server::Grpc::new(BytesCodec);
-        let mut grpc = grpc.apply_max_message_size_config(limit, None);
-        Ok(grpc.unary(Once(Some(handler)), request).await)
-    })
+    let options = ServerOptions { max_decoding_message_size: limit, ..ServerOptions::default() };
+    options.unary(handler, request)
+}
+
+/// The settings of a generated server.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ServerOptions {
+    pub(crate) accept_compressed: EnabledCompressionEncodings,
+    pub(crate) send_compressed: EnabledCompressionEncodings,
+    pub(crate) max_decoding_message_size: Option<usize>,
+    pub(crate) max_encoding_message_size: Option<usize>,
+}
+
+impl ServerOptions {
+    fn grpc<C: Codec>(self, codec: C) -> tonic::server::Grpc<C> {
+        let (decoding, encoding) = (self.max_decoding_message_size, self.max_encoding_message_size);
+        tonic::server::Grpc::new(codec)
+            .apply_compression_config(self.accept_compressed, self.send_compressed)
+            .apply_max_message_size_config(decoding, encoding)
+    }
+
+    /// Serves a unary call; without a handler the status is `UNIMPLEMENTED`.
+    pub(crate) fn unary<B>(self, handler: Option<Handler>, request: HttpRequest<B>) -> Served
+    where
+        B: http_body::Body<Error: Into<StdError> + Send> + Send + 'static,
+    {
+        Box::pin(async move {
+            let Some(handler) = handler else { return Ok(Status::unimplemented("").into_http()) };
+            Ok(self.grpc(BytesCodec).unary(Once(Some(handler)), request).await)
+        })
+    }
+
+    /// Serves a call with one request and a stream of responses.
+    pub(crate) fn server_streaming<C, B, F, S>(
+        self,
+        codec: C,
+        request: HttpRequest<B>,
+        method: impl FnMut(Request<C::Decode>) -> F + Send + 'static,
+    ) -> Served
+    where
+        C: Codec + Send + 'static,
+        B: http_body::Body<Error: Into<StdError> + Send> + Send + 'static,
+        F: Future<Output = Result<Response<S>, Status>> + Send + 'static,
+        S: Stream<Item = Result<C::Encode, Status>> + Send + 'static,
+    {
+        Box::pin(
+            async move { Ok(self.grpc(codec).server_streaming(Method(method), request).await) },
+        )
+    }
+
+    /// Serves a call with streams in both directions.
+    pub(crate) fn streaming<C, B, F, S>(
+        self,
+        codec: C,
+        request: HttpRequest<B>,
+        method: impl FnMut(Request<Streaming<C::Decode>>) -> F + Send + 'static,
+    ) -> Served
+    where
+        C: Codec + Send + 'static,
+        B: http_body::Body<Error: Into<StdError> + Send> + Send + 'static,
+        F: Future<Output = Result<Response<S>, Status>> + Send + 'static,
+        S: Stream<Item = Result<C::Encode, Status>> + Send + 'static,
+    {
+        Box::pin(async move { Ok(self.grpc(codec).streaming(Method(method), request).await) })
+    }
+}
+
+/// A closure as the service that tonic calls.
+struct Method<M>(M);
+
+impl<R, T, F, M> tonic::codegen::Service<Request<R>> for Method<M>
+where
+    M: FnMut(Request<R>) -> F,
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    type Response = Response<T>;
+    type Error = Status;
+    type Future = F;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<R>) -> F {
+        self.0(request)
+    }
 }
 
 /// Answers a call with streams both ways, whose messages have `limit` bytes at most.
 pub async fn serve_duplex<R, T, S>(
     request: HttpRequest<Body>,
     limit: usize,
-    answer: impl FnMut(Request<Streaming<R>>) -> S + Send,
+    mut answer: impl FnMut(Request<Streaming<R>>) -> S + Send,
 ) -> HttpResponse<Body>
 where
     R: Message + Default + 'static,
@@ -266,19 +384,6 @@ where
     S: Stream<Item = Result<T, Status>> + Send + 'static,
 {
     let grpc = tonic::server::Grpc::new(ProstCodec::<T, R>::default());
-    grpc.max_decoding_message_size(limit).streaming(Duplex(answer), request).await
-}
-
-struct Duplex<F>(F);
-
-impl<R, T, S: Stream<Item = Result<T, Status>>, F: FnMut(Request<Streaming<R>>) -> S>
-    StreamingService<R> for Duplex<F>
-{
-    type Response = T;
-    type ResponseStream = S;
-    type Future = Ready<Result<Response<S>, Status>>;
-
-    fn call(&mut self, request: Request<Streaming<R>>) -> Self::Future {
-        ready(Ok(Response::new(self.0(request))))
-    }
+    let method = Method(move |request| ready(Ok(Response::new(answer(request)))));
+    grpc.max_decoding_message_size(limit).streaming(method, request).await
 }

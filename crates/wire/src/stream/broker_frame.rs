@@ -64,8 +64,9 @@ impl Delivered {
             + protobuf::delimited_len(MESSAGE, self.record.body().len())
     }
 
-    fn write(&self, out: &mut impl BufMut) {
-        protobuf::put_delimiter(out, MESSAGES, self.content_len());
+    /// Writes the delivery as the field `number`, which is below 16: its tag takes one byte.
+    pub(super) fn write(&self, number: u32, out: &mut impl BufMut) {
+        protobuf::put_delimiter(out, number, self.content_len());
         protobuf::put_number(out, OFFSET, self.offset.0);
         protobuf::put_number(out, ATTEMPT, self.attempt.into());
         protobuf::put_delimited(out, MESSAGE, self.record.body());
@@ -103,7 +104,7 @@ impl Deliveries {
         protobuf::put_number(out, QUEUE, self.queue.into());
         protobuf::put_number(out, EPOCH, self.epoch.into());
         protobuf::put_number(out, LEASE_MS, self.lease_ms);
-        self.messages.iter().for_each(|message| message.write(out));
+        self.messages.iter().for_each(|message| message.write(MESSAGES, out));
     }
 
     fn decode(bytes: &Bytes, range: Range<usize>) -> Result<Deliveries, Broken> {

@@ -10,9 +10,9 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Bytes that a session's buffer begins with. Small, since there may be many idle ones.
-const BUFFER_LEN: usize = 8 * 1024;
+pub(super) const BUFFER_LEN: usize = 8 * 1024;
 /// Encoded bytes after which they are handed to the connection, though more is ready.
-const YIELD_LEN: usize = 128 * 1024;
+pub(super) const YIELD_LEN: usize = 128 * 1024;
 
 pub(super) fn damaged(what: &str, broken: Broken) -> Status {
     Status::invalid_argument(format!("damaged {what}: {} at byte `{}`", broken.what, broken.at))

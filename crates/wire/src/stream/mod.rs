@@ -14,6 +14,7 @@ mod broker_frame;
 mod chunks;
 mod client_frame;
 mod codec;
+mod consume;
 mod message;
 mod session;
 #[cfg(test)]
@@ -21,5 +22,6 @@ mod tests;
 
 pub use broker_frame::{BrokerFrame, Delivered, Deliveries};
 pub use client_frame::{Batch, ClientFrame, EncodedMessages};
+pub use consume::ConsumeResponse;
 pub use message::Message;
 pub use session::{ClientFrames, Serve, SessionServer, encode, open};

@@ -9,7 +9,9 @@
 
 use super::chunks::Chunks;
 use super::codec::{FrameCoder, damaged};
-use super::{BrokerFrame, ClientFrame};
+use super::consume::ConsumeCoder;
+use super::{BrokerFrame, ClientFrame, ConsumeResponse};
+use crate::proto::stream::ConsumeRequest;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::{Body as _, Frame};
 use std::collections::VecDeque;
@@ -19,10 +21,10 @@ use std::pin::Pin;
 use std::task::{self, Context, Poll};
 use tonic::body::Body;
 use tonic::client::GrpcService;
-use tonic::codec::{EncodeBody, SingleMessageCompressionOverride, Streaming};
+use tonic::codec::{EncodeBody, Encoder, SingleMessageCompressionOverride, Streaming};
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::tokio_stream::Stream;
-use tonic::codegen::{Service, StdError, http};
+use tonic::codegen::{BoxStream, Service, StdError, http};
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::server::NamedService;
 use tonic::{Code, Request, Response, Status};
@@ -34,6 +36,8 @@ const PREFIX_LEN: usize = 5;
 const SHARE_MIN: usize = 4 << 10;
 const SERVICE: &str = "danube.stream.v1.Stream";
 const PATH: &str = "/danube.stream.v1.Stream/Session";
+const PUBLISH_PATH: &str = "/danube.stream.v1.Stream/Publish";
+const CONSUME_PATH: &str = "/danube.stream.v1.Stream/Consume";
 
 /// What the client of one session says.
 #[derive(Debug)]
@@ -109,6 +113,27 @@ pub trait Serve: Clone + Send + Sync + 'static {
     /// # Errors
     /// Why not.
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status>;
+
+    /// Starts a `Publish` stream. Its requests and responses are encoded as frames that have producer
+    /// fields only.
+    ///
+    /// # Errors
+    /// Why the call is refused.
+    fn publish(&self, _: &Parts, _: ClientFrames) -> Result<BoxStream<BrokerFrame>, Status> {
+        Err(Status::unimplemented("this server has no `Publish`; use `Session`"))
+    }
+
+    /// Starts a `Consume` stream.
+    ///
+    /// # Errors
+    /// Why the call is refused.
+    fn consume(
+        &self,
+        _: &Parts,
+        _: Streaming<ConsumeRequest>,
+    ) -> Result<BoxStream<ConsumeResponse>, Status> {
+        Err(Status::unimplemented("this server has no `Consume`; use `Session`"))
+    }
 }
 
 /// The service `danube.stream.v1.Stream`.
@@ -139,22 +164,38 @@ impl<S: Serve> Service<http::Request<Body>> for SessionServer<S> {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if request.uri().path() != PATH {
-            let unknown = Status::unimplemented("the service has `Session` and nothing else");
-            return ready(Ok(unknown.into_http()));
-        }
         let (head, body) = request.into_parts();
-        let incoming = ClientFrames::new(body, self.len_max);
-        let frames = match self.serve.session(&head, incoming) {
-            Ok(frames) => frames,
-            Err(refused) => return ready(Ok(refused.into_http())),
-        };
-        let compression = SingleMessageCompressionOverride::default();
-        let body = EncodeBody::new_server(FrameCoder, frames, None, compression, None);
-        let mut response = http::Response::new(Body::new(body));
-        response.headers_mut().insert(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
-        ready(Ok(response))
+        let (serve, len_max) = (&self.serve, self.len_max);
+        ready(Ok(match head.uri.path() {
+            PATH => respond(FrameCoder, serve.session(&head, ClientFrames::new(body, len_max))),
+            PUBLISH_PATH => {
+                respond(FrameCoder, serve.publish(&head, ClientFrames::new(body, len_max)))
+            }
+            CONSUME_PATH => {
+                let requests = Streaming::new_request(ConsumeCoder, body, None, Some(len_max));
+                respond(ConsumeCoder, serve.consume(&head, requests))
+            }
+            _ => Status::unimplemented("the service has `Session`, `Publish` and `Consume`")
+                .into_http(),
+        }))
     }
+}
+
+/// Turns a stream of responses, or the refusal of the call, into the HTTP response.
+fn respond<E, S>(encoder: E, responses: Result<S, Status>) -> http::Response<Body>
+where
+    E: Encoder<Error = Status> + Send + 'static,
+    S: Stream<Item = Result<E::Item, Status>> + Send + 'static,
+{
+    let responses = match responses {
+        Ok(responses) => responses,
+        Err(refused) => return refused.into_http(),
+    };
+    let compression = SingleMessageCompressionOverride::default();
+    let body = EncodeBody::new_server(encoder, responses, None, compression, None);
+    let mut response = http::Response::new(Body::new(body));
+    response.headers_mut().insert(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
 }
 
 /// Opens a session over `channel`.

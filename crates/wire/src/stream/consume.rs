@@ -1,0 +1,55 @@
+//! The server's codec for `Stream/Consume`, which writes stored messages without decoding them.
+
+use super::Delivered;
+use super::codec::{BUFFER_LEN, YIELD_LEN};
+use crate::proto::stream as proto;
+use prost::Message as _;
+use tonic::Status;
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
+
+/// The number of the field `ConsumeResponse.deliveries`.
+const DELIVERIES: u32 = 2;
+
+/// A `danube.stream.v1.ConsumeResponse`.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct ConsumeResponse {
+    /// The stored messages, in delivery order.
+    pub deliveries: Vec<Delivered>,
+    /// All other fields; its own `deliveries` are empty.
+    pub rest: proto::ConsumeResponse,
+}
+
+/// Reads requests and writes responses.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ConsumeCoder;
+
+impl Encoder for ConsumeCoder {
+    type Item = ConsumeResponse;
+    type Error = Status;
+
+    fn encode(&mut self, response: ConsumeResponse, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        let ConsumeResponse { deliveries, rest } = response;
+        out.reserve(
+            rest.encoded_len() + deliveries.iter().map(Delivered::encoded_len).sum::<usize>(),
+        );
+        deliveries.iter().for_each(|delivery| delivery.write(DELIVERIES, out));
+        rest.encode_raw(out);
+        Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_LEN, YIELD_LEN)
+    }
+}
+
+impl Decoder for ConsumeCoder {
+    type Item = proto::ConsumeRequest;
+    type Error = Status;
+
+    fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Status> {
+        let request = proto::ConsumeRequest::decode(buf);
+        request
+            .map(Some)
+            .map_err(|error| Status::invalid_argument(format!("damaged ConsumeRequest: {error}")))
+    }
+}
