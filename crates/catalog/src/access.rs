@@ -286,6 +286,9 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/CheckAccess", ManageCluster, Cluster, Read),
     // To open one; each producer in it needs `Produce`, and each topic that is joined `Consume`.
     row("/danube.stream.v1.Stream/Session", Lookup, Topic, Write),
+    // Each opens a session, so they need what it needs.
+    row("/danube.stream.v1.Stream/Publish", Lookup, Topic, Write),
+    row("/danube.stream.v1.Stream/Consume", Lookup, Topic, Write),
     row("/danube.stream.v1.Schemas/GetSchema", Lookup, Subject, Read),
 ];
 

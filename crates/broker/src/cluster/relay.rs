@@ -5,6 +5,8 @@
 //!
 //! Law: a stream ends with what its owner says, or once nobody has served its topic for too long.
 
+pub(crate) mod session;
+
 use super::gateway::{Place, carried, hold, lost, may_pass, moved};
 use crate::context::Context;
 use crate::guard;

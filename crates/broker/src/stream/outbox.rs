@@ -322,7 +322,7 @@ fn tell_revoked(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32) {
     }));
 }
 
-fn refusal(
+pub(super) fn refusal(
     producer: u32,
     first_sequence: u64,
     count: u32,

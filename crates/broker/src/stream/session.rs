@@ -22,23 +22,42 @@ use danube_wire::status::to_status;
 use danube_wire::stream::{ClientFrame, ClientFrames};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::Status;
 
 /// Producers that one session may have open, and consumers.
-const MEMBERS_MAX: usize = 100_000;
+pub(super) const MEMBERS_MAX: usize = 100_000;
 /// Openings and joinings that are worked on at a time; the session is not read further meanwhile.
 const BESIDE_MAX: usize = 256;
 /// As many of them may be topics that patterns name, so that what is asked for by name gets on.
 const FOUND_MAX: usize = 128;
+/// Error text for the streams that a stop ends.
+pub(super) const STOPPING: &str = "the broker is stopping; connect again";
+
+/// The source of a session's frames.
+pub(super) enum Incoming {
+    /// A client of `Stream/Session`.
+    Client(ClientFrames),
+    /// An [adapter](super::adapter) of another RPC.
+    Adapter(mpsc::Receiver<ClientFrame>),
+}
+
+impl Incoming {
+    async fn next(&mut self) -> Result<Option<ClientFrame>, Status> {
+        match self {
+            Incoming::Client(frames) => frames.next().await,
+            Incoming::Adapter(frames) => Ok(frames.recv().await),
+        }
+    }
+}
 
 /// Starts to serve a session; what the broker says is its other half.
 pub(super) fn serve(
     context: Arc<Context>,
     pass: Pass,
     peer: Option<&Peer>,
-    incoming: ClientFrames,
+    incoming: Incoming,
 ) -> Frames {
     let outbox = Arc::new(Outbox::default());
     if let Some(peer) = peer {
@@ -62,7 +81,7 @@ pub(super) fn serve(
         let end = tokio::select! {
                             end = reader.run(incoming) => end.err(),
                             () = stopping.cancelled() => {
-                                Some(Status::unavailable("the broker is stopping; connect again"))
+                                Some(Status::unavailable(STOPPING))
                             }
                             // What it has sent is never answered, so it would not look for its topics elsewhere.
                 () = node.stalls() => {
@@ -113,7 +132,7 @@ impl Reader {
     ///
     /// # Errors
     /// What the client is told that broke the stream, or the contract.
-    async fn run(mut self, mut incoming: ClientFrames) -> Result<(), Status> {
+    async fn run(mut self, mut incoming: Incoming) -> Result<(), Status> {
         loop {
             self.join_found();
             tokio::select! {
