@@ -42,13 +42,14 @@ async fn one_broker_forwards_with_the_rights_of_the_client() {
     let mut cluster = Cluster::start_as(true);
     cluster.asked = 0;
     cluster.ok("security bindings create b --principal-type service_account --principal-name ann --roles consumer --scope cluster");
-    cluster.ok("topics create /default/wide --partitions 3 --intent event_stream");
-    let topics: Vec<String> = (0..3).map(|index| format!("/default/wide-part-{index}")).collect();
+    let topics: Vec<String> = (0..3).map(|index| format!("/default/events{index}")).collect();
+    for topic in &topics {
+        cluster.ok(&format!("topics create {topic} --intent event_stream"));
+    }
     for at in [2, 1, 0] {
         cluster.asked = at;
-        cluster.until("it has the topic", |cluster| {
-            cluster.ok("topics list").contains("/default/wide")
-        });
+        cluster
+            .until("it has the topics", |cluster| cluster.ok("topics list").contains(&topics[2]));
     }
     let remote =
         topics.iter().position(|topic| cluster.owner(topic) != 0).expect("they are spread");
