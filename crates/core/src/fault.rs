@@ -43,9 +43,10 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// A fault of `kind` saying `message`.
+    /// Returns a fault of `kind`. The message may quote any input: it is escaped, truncated and
+    /// redacted here by [`text::message`](crate::text::message).
     pub fn new(kind: FaultKind, message: impl Into<String>) -> Fault {
-        Fault { kind, message: message.into() }
+        Fault { kind, message: crate::text::message(&message.into()) }
     }
 
     /// [`FaultKind::Invalid`]: mend the request.

@@ -25,10 +25,12 @@ pub mod quantity;
 pub mod rate;
 pub mod retention;
 pub mod schema;
+pub mod secret;
 pub mod sequence;
 pub mod shipping;
 pub mod small_map;
 pub mod task;
+pub mod text;
 pub mod turns;
 
 pub use fault::{Fault, FaultKind};
@@ -46,3 +48,4 @@ pub use policy::{Backoff, FailurePolicy, PolicySource, PolicySources, Subscripti
 pub use position::Position;
 pub use retention::Retention;
 pub use schema::{Compatibility, Levels, SchemaType, SubjectName, ValidationPolicy};
+pub use secret::Secret;
