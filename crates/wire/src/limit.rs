@@ -7,8 +7,11 @@
 //! Law: an accepted message fits into every client, also as a dead letter with its whole history.
 
 use crate::proto::danube::StreamMessage;
-use crate::record;
-use danube_core::{Fault, TopicName};
+use crate::record::native::Checked;
+use crate::record::{self, Record, header};
+use bytes::Bytes;
+use danube_core::{Fault, TopicName, text};
+use std::ops::Range;
 
 /// What an official client takes at most as one message, in bytes.
 pub const DELIVERED_LEN_MAX: usize = 4 * 1024 * 1024;
@@ -28,6 +31,29 @@ pub const REQUEST_LEN_MAX: usize = 16 * 1024 * 1024;
 /// ones.
 pub const MESSAGE_LEN_MAX: u32 = (DELIVERED_LEN_MAX - BROKER_FIELDS_LEN_MAX) as u32;
 
+/// Longest routing key of a new message, in bytes.
+pub const ROUTING_KEY_LEN_MAX: usize = 16 * 1024;
+
+/// Longest attribute name of a new message, in bytes.
+pub const ATTRIBUTE_NAME_LEN_MAX: usize = 16 * 1024;
+
+/// Longest attribute value of a new message, in bytes.
+pub const ATTRIBUTE_VALUE_LEN_MAX: usize = 1024 * 1024;
+
+/// Most attributes of a new message.
+pub const ATTRIBUTES_MAX: usize = 10_000;
+
+/// A message with at most this many bytes outside its payload cannot exceed a limit on keys or
+/// attributes, so an ordinary publish costs one comparison.
+const UNCHECKED_LEN_MAX: usize = 16 * 1024;
+const _: () = assert!(
+    UNCHECKED_LEN_MAX <= ROUTING_KEY_LEN_MAX
+        && UNCHECKED_LEN_MAX <= ATTRIBUTE_NAME_LEN_MAX
+        && UNCHECKED_LEN_MAX <= ATTRIBUTE_VALUE_LEN_MAX
+        // An encoded attribute takes at least two bytes.
+        && UNCHECKED_LEN_MAX / 2 <= ATTRIBUTES_MAX
+);
+
 /// The most that `message`, published as it is, can take on a delivery, in bytes.
 pub fn delivered_len_max(message: &StreamMessage) -> usize {
     record::body_len(message) + BROKER_FIELDS_LEN_MAX
@@ -37,15 +63,77 @@ pub fn delivered_len_max(message: &StreamMessage) -> usize {
 /// without `msg_id`, `subscription_name` and reserved attributes.
 ///
 /// # Errors
-/// [`too_long`].
+/// [`too_long`], or [`Invalid`](danube_core::FaultKind::Invalid) if its key or its attributes
+/// exceed their limits.
 pub fn check_message_len(
     topic: &TopicName,
     message: &StreamMessage,
     max_message_size: u32,
 ) -> Result<(), Fault> {
-    match record::body_len(message) {
-        len if len <= max_message_size as usize => Ok(()),
-        len => Err(too_long(topic, len, max_message_size)),
+    let len = record::body_len(message);
+    if len > max_message_size as usize {
+        return Err(too_long(topic, len, max_message_size));
+    }
+    if len - message.payload.len() <= UNCHECKED_LEN_MAX {
+        return Ok(());
+    }
+    let attributes = message.attributes.iter().map(|(name, value)| (&**name, &**value));
+    check_fields(topic, message.routing_key.as_deref(), attributes)
+}
+
+/// Checks the key and the attributes of the encoded message at `range` of `bytes`.
+///
+/// Only a publish by a client is checked. Dead-lettering and replay are not, so a message that was
+/// stored before these limits existed keeps moving.
+///
+/// # Errors
+/// [`Invalid`](danube_core::FaultKind::Invalid), naming the field and its limit.
+#[inline]
+pub fn check_encoded_fields(
+    topic: &TopicName,
+    bytes: &Bytes,
+    range: Range<usize>,
+    checked: &Checked,
+) -> Result<(), Fault> {
+    if range.len() - checked.payload.len() <= UNCHECKED_LEN_MAX {
+        return Ok(());
+    }
+    let record = Record::parse_body(bytes.slice(range))
+        .map_err(|error| Fault::invalid(format!("topic `{topic}`: {error}")))?;
+    check_fields(topic, record.routing_key(), record.entries())
+}
+
+#[cold]
+fn check_fields<'a>(
+    topic: &TopicName,
+    routing_key: Option<&str>,
+    attributes: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Result<(), Fault> {
+    let refuse = |what: String, limit: usize| {
+        Err(Fault::invalid(format!(
+            "message on topic `{topic}` has {what}; at most {limit} are allowed, so move the data \
+             into the payload"
+        )))
+    };
+    if let Some(key) = routing_key.filter(|key| key.len() > ROUTING_KEY_LEN_MAX) {
+        return refuse(format!("a routing key of {} bytes", key.len()), ROUTING_KEY_LEN_MAX);
+    }
+    let mut count = 0;
+    for (name, value) in attributes.filter(|(name, _)| !header::is_reserved(name)) {
+        count += 1;
+        if name.len() > ATTRIBUTE_NAME_LEN_MAX {
+            let what = format!("an attribute name of {} bytes", name.len());
+            return refuse(what, ATTRIBUTE_NAME_LEN_MAX);
+        }
+        if value.len() > ATTRIBUTE_VALUE_LEN_MAX {
+            let what =
+                format!("an attribute `{}` of {} bytes", text::excerpt(name, 80), value.len());
+            return refuse(what, ATTRIBUTE_VALUE_LEN_MAX);
+        }
+    }
+    match count > ATTRIBUTES_MAX {
+        true => refuse(format!("{count} attributes"), ATTRIBUTES_MAX),
+        false => Ok(()),
     }
 }
 
@@ -120,6 +208,38 @@ mod tests {
             envelope.into(),
         );
         assert!(delivery.encoded_len() <= max && max <= DELIVERED_LEN_MAX);
+    }
+
+    #[test]
+    fn both_wires_hold_keys_and_attributes_to_the_same_limits() {
+        let topic = TopicName::parse("/default/t").expect("well formed");
+        let with = |attributes: Vec<(String, String)>| StreamMessage {
+            attributes: attributes.into_iter().collect(),
+            ..of_payload(10)
+        };
+        let key = |len| StreamMessage { routing_key: Some("k".repeat(len)), ..of_payload(10) };
+        let name = |len| with(vec![("n".repeat(len), "v".into())]);
+        let value = |len| with(vec![("n".into(), "v".repeat(len))]);
+        let many = |count| with((0..count).map(|n: usize| (n.to_string(), "".into())).collect());
+        let cases: [(&dyn Fn(usize) -> StreamMessage, usize); 4] = [
+            (&key, ROUTING_KEY_LEN_MAX),
+            (&name, ATTRIBUTE_NAME_LEN_MAX),
+            (&value, ATTRIBUTE_VALUE_LEN_MAX),
+            (&many, ATTRIBUTES_MAX),
+        ];
+        let check = |message: StreamMessage| {
+            let bytes = Bytes::from(prost::Message::encode_to_vec(&message));
+            let checked = record::native::check(&bytes, 0..bytes.len()).expect("well formed");
+            let native = check_encoded_fields(&topic, &bytes, 0..bytes.len(), &checked);
+            assert_eq!(native, check_message_len(&topic, &message, MESSAGE_LEN_MAX));
+            native
+        };
+        for (message, limit) in cases {
+            assert_eq!(check(message(limit)), Ok(()));
+            let fault = check(message(limit + 1)).expect_err("one more than the limit");
+            assert_eq!(fault.kind, FaultKind::Invalid);
+            assert!(fault.message.contains(&format!("at most {limit} ")), "{fault}");
+        }
     }
 
     #[test]

@@ -7,11 +7,16 @@
 //!
 //! Law: this is the only place where a [`Fault`] meets a status code.
 
-use danube_core::{Fault, FaultKind};
+use danube_core::{Fault, FaultKind, text};
+use std::borrow::Cow;
 use tonic::{Code, Status};
 
 /// Said after every [`FaultKind::Exhausted`], whose cause passes by itself.
 const RETRY_HINT: &str = "; try again in about 200 ms, and more slowly each time";
+
+/// Longest status message after percent-encoding, in bytes. It travels in a header, and grpcio
+/// begins to refuse responses at 8 KiB of headers; the client then sees an outage, not the refusal.
+pub const STATUS_LEN_MAX: usize = 6_144;
 
 /// `fault` as the status that goes over the wire. A fault of kind
 /// [`Exhausted`](FaultKind::Exhausted) says when to come back.
@@ -28,9 +33,17 @@ pub fn to_status(fault: &Fault) -> Status {
         FaultKind::Unsupported => Code::Unimplemented,
         FaultKind::Internal => Code::Internal,
     };
-    match fault.kind {
-        FaultKind::Exhausted => Status::new(code, format!("{}{RETRY_HINT}", fault.message)),
-        _ => Status::new(code, fault.message.as_str()),
+    let hint = if fault.kind == FaultKind::Exhausted { RETRY_HINT } else { "" };
+    Status::new(code, fit_header(&format!("{}{hint}", fault.message)))
+}
+
+/// Truncates `message` so that it takes at most [`STATUS_LEN_MAX`] bytes in `grpc-message`.
+fn fit_header(message: &str) -> Cow<'_, str> {
+    let is_literal = |byte: u8| byte.is_ascii_graphic() && !b"\"#%<>`?{}".contains(&byte);
+    let encoded_len: usize = message.bytes().map(|byte| if is_literal(byte) { 1 } else { 3 }).sum();
+    match encoded_len <= STATUS_LEN_MAX {
+        true => Cow::Borrowed(message),
+        false => text::truncate(message, STATUS_LEN_MAX / 3),
     }
 }
 
@@ -115,6 +128,21 @@ mod tests {
             "publishes of topic `/default/t` wait for disk; \
              try again in about 200 ms, and more slowly each time"
         );
+    }
+
+    #[test]
+    fn a_status_fits_the_headers_of_every_client() {
+        for unit in ["x", "x ", "ä ", "% ", "\u{1b} ", "\u{1f600} "] {
+            for (kind, code) in KINDS {
+                let message = format!("name `{}` is too long", unit.repeat(14_000));
+                let status = to_status(&Fault { kind, message });
+                let mut headers = tonic::codegen::http::HeaderMap::new();
+                status.add_header(&mut headers).expect("a status has valid headers");
+                assert!(headers["grpc-message"].len() <= STATUS_LEN_MAX, "{unit:?}");
+                assert_eq!(status.code(), code);
+                assert!(from_status(&status).message.ends_with("` is too long"), "{unit:?}");
+            }
+        }
     }
 
     #[test]

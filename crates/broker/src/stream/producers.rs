@@ -25,7 +25,7 @@ use danube_core::sequence::{Origin, RUNS_MAX};
 use danube_core::{Delivery, Fault, TopicId, TopicName};
 use danube_store::{Appended, Appends, RecordBatchBuilder};
 use danube_wire::convert;
-use danube_wire::limit::too_long;
+use danube_wire::limit::{check_encoded_fields, too_long};
 use danube_wire::proto::stream as proto;
 use danube_wire::record::Record;
 use danube_wire::record::native::{self, Checked, Wrapping};
@@ -341,6 +341,7 @@ impl BatchRules<'_> {
         }
         let checked = native::check(bytes, range.clone())
             .map_err(|error| Fault::invalid(format!("topic `{topic}`: {error}; encode it anew")))?;
+        check_encoded_fields(topic, bytes, range.clone(), &checked)?;
         let (schema_id, schema_version) = (checked.schema_id, checked.schema_version);
         let payload = &bytes[checked.payload.clone()];
         gate.check(context, Tagged { schema_id, schema_version, payload })?;
