@@ -12,6 +12,7 @@ use crate::scan;
 use danube_catalog::audit_topic;
 use danube_catalog::change::CreateTopic;
 use danube_core::name::ProducerName;
+use danube_core::text::message;
 use danube_core::{Delivery, Fault, FaultKind, Intent, Offset, ProducerId, TopicName, WallMs};
 use danube_keys::{AuditEntry, Chain};
 use danube_store::ReadLimit;
@@ -162,13 +163,23 @@ async fn write(
     let producer = ProducerId::derive(handle.identity().id, PRODUCER);
     let records = entries.into_iter().map(|entry| {
         let publish_time = entry.at.0;
-        let payload = next.add(entry).into();
+        let payload = next.add(bounded(entry)).into();
         record::encode(producer, &StreamMessage { payload, publish_time, ..Default::default() })
     });
     let records: Vec<_> = records.collect();
     handle.publish(context, producer, ProducerName::parse(PRODUCER)?, &records).await?;
     *chain = Some(next);
     Ok(())
+}
+
+/// Escapes, truncates and redacts the fields that may quote a request.
+fn bounded(entry: AuditEntry) -> AuditEntry {
+    AuditEntry {
+        call: message(&entry.call),
+        on: message(&entry.on),
+        why: entry.why.as_deref().map(message),
+        ..entry
+    }
 }
 
 fn create(name: TopicName) -> CreateTopic {

@@ -5,8 +5,10 @@
 //!
 //! Law: bounded in lines and in what one line may hold; whoever logs waits for a short lock at most.
 
+use danube_core::secret::redact_urls;
 use danube_core::{Fault, WallMs};
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tracing::Level;
@@ -101,10 +103,15 @@ pub(crate) fn level(name: &str) -> Result<Level, Fault> {
     })
 }
 
+/// Redacts the credentials of URLs, then truncates.
 fn cut(text: &mut String) {
+    if let Cow::Owned(redacted) = redact_urls(text) {
+        *text = redacted;
+    }
     if text.len() > TEXT_LEN_MAX {
         text.truncate(text.floor_char_boundary(TEXT_LEN_MAX));
         text.push('…');
+        text.shrink_to_fit();
     }
 }
 

@@ -98,7 +98,7 @@ impl Catalog {
             let shown = Storage { options: storage.shown_options(), ..storage.clone() };
             ("/cluster/config/storage".to_owned(), render(&shown))
         }));
-        let buffer = self.write_buffer().map(|buffer| render(&buffer.shown()));
+        let buffer = self.write_buffer().map(|buffer| render(&buffer.redacted()));
         found.extend(buffer.map(|shown| ("/cluster/config/write_buffer".to_owned(), shown)));
         let wal = Some(self.wal()).filter(|wal| !wal.is_default());
         found.extend(wal.map(|wal| ("/cluster/config/wal".to_owned(), render(&wal))));

@@ -5,17 +5,20 @@
 use crate::Catalog;
 use danube_core::fault::Fault;
 use danube_core::intent::{Delivery, Persistence};
+use danube_core::secret::{REDACTED, redact_url};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// The option that is none of the store: what new topics with an intent promise.
 const LEVEL: &str = "persistence";
-/// Options that are shown as they are; all others may be secrets.
+/// The option whose value is a URL, which may hold a password or a signature.
+const ENDPOINT: &str = "endpoint";
+/// Options that are shown; all others may be secrets.
 const OPEN_OPTIONS: [&str; 10] = [
     LEVEL,
     "region",
-    "endpoint",
+    ENDPOINT,
     "profile",
     "role_arn",
     "session_name",
@@ -67,11 +70,39 @@ pub struct Storage {
 impl Storage {
     /// Its options, without what is a secret or may be one.
     pub fn shown_options(&self) -> BTreeMap<String, String> {
-        let shown = |name: &str, value: &str| match OPEN_OPTIONS.contains(&name) {
-            true => value.to_owned(),
-            false => "<redacted>".to_owned(),
-        };
-        self.options.iter().map(|(name, value)| (name.clone(), shown(name, value))).collect()
+        let shown =
+            |(name, value): (&String, &String)| (name.clone(), Storage::shown_option(name, value));
+        self.options.iter().map(shown).collect()
+    }
+
+    /// Returns the value of one option as it may be shown.
+    pub fn shown_option(name: &str, value: &str) -> String {
+        match name {
+            ENDPOINT => redact_url(value),
+            _ if Storage::is_secret_option(name) => REDACTED.to_owned(),
+            _ => value.to_owned(),
+        }
+    }
+
+    /// Returns whether `text` has the form of an option name. Anything else may be a mistyped key,
+    /// and must not be quoted.
+    pub fn is_option_name(text: &str) -> bool {
+        (1..=32).contains(&text.len()) && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'_'))
+    }
+
+    /// Returns whether the whole value of this option is a secret.
+    pub(crate) fn is_secret_option(name: &str) -> bool {
+        !OPEN_OPTIONS.contains(&name)
+    }
+
+    /// Removes this store's secrets from `text`. The error of a server may echo the request.
+    pub fn redact(&self, text: &str) -> String {
+        // Replacing a shorter value would garble ordinary words, and thereby reveal it.
+        const LEN_MIN: usize = 6;
+        let options = self.options.iter().filter(|(_, value)| value.len() >= LEN_MIN);
+        options.fold(text.to_owned(), |text, (name, value)| {
+            text.replace(value, &Storage::shown_option(name, value))
+        })
     }
 
     /// What new topics with an intent promise, unless somebody says so.
@@ -84,7 +115,7 @@ impl Storage {
     ///
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid), naming it.
-    pub(crate) fn check(&self) -> Result<(), Fault> {
+    pub fn check(&self) -> Result<(), Fault> {
         let texts = self.options.iter().flat_map(|(name, value)| [name, value]);
         let longest = texts.map(String::len).max().unwrap_or(0);
         if self.root.len() > ROOT_LEN_MAX

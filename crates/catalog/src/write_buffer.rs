@@ -3,6 +3,7 @@
 //! Law: what opens it is shown to nobody who reads documents, and is not in the shared store.
 
 use danube_core::fault::Fault;
+use danube_core::secret::redact_url;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -86,6 +87,17 @@ impl WriteBuffer {
         WriteBuffer { endpoints: self.endpoints.iter().map(bare).collect(), ..self.clone() }
     }
 
+    /// Returns [`shown`](Self::shown) with the queries of its endpoints redacted too. Output uses
+    /// this one; `shown` cannot change, because manifests store its result.
+    #[must_use]
+    pub fn redacted(&self) -> WriteBuffer {
+        let shown = self.shown();
+        WriteBuffer {
+            endpoints: shown.endpoints.iter().map(|url| redact_url(url)).collect(),
+            ..shown
+        }
+    }
+
     /// Refuses what no buffer has.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         let is_url = |text: &String| {
@@ -113,7 +125,7 @@ impl WriteBuffer {
 /// Without names and passwords.
 impl fmt::Debug for WriteBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let WriteBuffer { endpoints, profile, .. } = self.shown();
+        let WriteBuffer { endpoints, profile, .. } = self.redacted();
         f.debug_struct("WriteBuffer")
             .field("endpoints", &endpoints)
             .field("profile", &profile)

@@ -8,6 +8,7 @@
 
 mod profile;
 
+use danube_core::secret::{REDACTED, redact_url};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -161,10 +162,11 @@ impl Place {
             PlaceError::Invalid(format!(
                 "`{}` is no place for a log; give one such as s3://bucket/prefix, gs://bucket/prefix, \
                  az://container/prefix or file:///mnt/shared",
-                url.escape_debug()
+                redact_url(url).escape_debug()
             ))
         })?;
-        Place::new(backend, root, options)
+        let place = Place::new(backend, root, options)?;
+        place.check_text().map(|()| place)
     }
 
     /// A place by its backend, with `root` as that calls it; a URL of this backend does as well.
@@ -182,7 +184,7 @@ impl Place {
             Some(_) => {
                 return Err(PlaceError::Invalid(format!(
                     "root `{}` is not of backend {name}, whose URLs begin with {scheme}://",
-                    root.escape_debug()
+                    redact_url(root).escape_debug()
                 )));
             }
             None => root,
@@ -198,7 +200,7 @@ impl Place {
             };
             return Err(PlaceError::Invalid(format!(
                 "root `{}` of backend {name} is not {wanted}",
-                root.escape_debug()
+                redact_url(root).escape_debug()
             )));
         }
         if let Some(option) = options
@@ -207,12 +209,50 @@ impl Place {
         {
             let known: Vec<&str> = known.iter().map(|(own, _)| *own).collect();
             let there = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+            // What does not look like a name may be a mistyped key.
+            let is_name = option.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
+            let option = if is_name { option } else { REDACTED };
             return Err(PlaceError::Invalid(format!(
-                "backend {name} has no option `{}`; it has {there}",
-                option.escape_debug()
+                "backend {name} has no option `{option}`; it has {there}"
             )));
         }
         Ok(Place { backend, root: root.trim_end_matches('/').to_owned(), options })
+    }
+
+    /// Refuses text that cannot stand in an HTTP request, on which the store's library would panic.
+    /// It is for places that a user has just typed; a stored one has already served requests.
+    ///
+    /// # Errors
+    /// [`PlaceError::Invalid`], naming the option but not its value.
+    pub fn check_text(&self) -> Result<(), PlaceError> {
+        if self.backend == Backend::Filesystem {
+            return Ok(());
+        }
+        let refuse = |what: &str, rule: &str| Err(PlaceError::Invalid(format!("{what} {rule}")));
+        let is_label = |text: &str| {
+            text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:$".contains(&byte))
+        };
+        let is_url = |text: &str| {
+            let is_allowed = |c: char| c.is_ascii_graphic() && !"\"<>\\^`{|}".contains(c);
+            let is_http = |url: reqwest::Url| matches!(url.scheme(), "http" | "https");
+            text.chars().all(is_allowed) && text.contains("://") && text.parse().is_ok_and(is_http)
+        };
+        if !is_label(self.root.split('/').next().unwrap_or_default()) {
+            return refuse("the name of a bucket", "has only letters, digits, `-`, `_` and `.`");
+        }
+        for (name, value) in &self.options {
+            let rule = match name.as_str() {
+                "endpoint" if !is_url(value) => "is not a URL such as https://store.example:9000",
+                "region" | "account_name" if !is_label(value) => {
+                    "may have only letters, digits, `-`, `_` and `.`"
+                }
+                "credentials_json" => continue,
+                _ if value.chars().any(char::is_control) => "contains a control character",
+                _ => continue,
+            };
+            return refuse(&format!("option `{name}`"), rule);
+        }
+        Ok(())
     }
 
     /// What kind of store it is.
@@ -318,7 +358,8 @@ impl Place {
         for (name, value) in profile.iter().flatten().chain(&self.options) {
             let key = known.iter().find(|(own, _)| own == name).map_or(ELSEWHERE, |(_, key)| *key);
             if key != ELSEWHERE {
-                builder = set(builder, key.parse()?, value.clone());
+                let value = if name == "endpoint" { without_user(value) } else { value.clone() };
+                builder = set(builder, key.parse()?, value);
             }
         }
         Ok(builder)
@@ -341,6 +382,14 @@ impl Place {
 #[expect(deprecated, reason = "the other provider wants a C build, which deny.toml forbids")]
 fn choose_cryptography() {
     let _ = rustls::crypto::ring::default_provider().install_default();
+}
+
+/// Removes the user and the password from an endpoint. The HTTP client never sends them, but it
+/// writes them to its debug log in a form that is not recognized as a URL.
+fn without_user(endpoint: &str) -> String {
+    let Some((scheme, rest)) = endpoint.split_once("://") else { return endpoint.to_owned() };
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    format!("{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
 }
 
 fn retry(max_retries: usize) -> RetryConfig {
@@ -397,6 +446,11 @@ mod tests {
             ("file://mnt", &[], "is not an absolute path"),
             ("s3://b", &[("acess_key", "x")], "no option `acess_key`; it has region, endpoint"),
             ("file:///m", &[("region", "x")], "it has none"),
+            ("s3://b", &[("Key+", "=")], "no option `<redacted>`"),
+            ("s3://a b", &[], "the name of a bucket"),
+            ("s3://b", &[("endpoint", "host:9000")], "option `endpoint` is not a URL"),
+            ("s3://b", &[("region", "eu west")], "option `region` may have only"),
+            ("s3://b", &[("access_key", "a\n")], "`access_key` contains a control character"),
         ] {
             let error = Place::parse(url, options(given)).expect_err(url).to_string();
             assert!(error.contains(why), "{url}: {error}");

@@ -1,6 +1,7 @@
 //! Why a subscription does not move, in the words of the existing product, and what to do about it.
 
 use crate::context::Context;
+use danube_core::text::shell_flag;
 use danube_core::{Fault, SubscriptionName, TopicName};
 use danube_wire::proto::danube_admin as proto;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ pub(super) async fn call(
 
 /// What to do about a reason, if anything.
 fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Option<String> {
-    let of = format!("{topic} --subscription {subscription}");
+    let of = format!("{topic} {}", shell_flag("subscription", subscription.as_str()));
     Some(match why {
         "no_consumer" | "no_consumer_for_key" => {
             format!("start a consumer: danube consume --topic {of}")

@@ -2,8 +2,10 @@
 
 use crate::context::Context;
 use danube_catalog::manifest::{self, Drifted, FieldChange};
+use danube_core::secret::redact_url;
 use danube_core::{Fault, NamespaceName};
 use danube_wire::proto::control;
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 pub(super) async fn export(
@@ -54,11 +56,21 @@ pub(super) async fn drift(
     Ok(control::ListDriftResponse { drift: drift.collect() })
 }
 
+/// Converts a field of a plan or of drift for the wire, without the credentials of endpoints.
 pub(super) fn field(change: FieldChange) -> control::FieldChange {
-    let text = |value: serde_json::Value| value.to_string();
+    let is_endpoint = matches!(&*change.field, "options.endpoint" | "endpoints");
+    let text = |value: Value| if is_endpoint { redact_endpoints(value) } else { value }.to_string();
     control::FieldChange {
         field: change.field,
         old: change.old.map(text),
         new: change.new.map(text),
+    }
+}
+
+fn redact_endpoints(value: Value) -> Value {
+    match value {
+        Value::String(url) => redact_url(&url).into(),
+        Value::Array(urls) => urls.into_iter().map(redact_endpoints).collect(),
+        other => other,
     }
 }

@@ -9,7 +9,7 @@ use crate::storage::{Standing, place};
 use danube_catalog::change::{ConfigureStorage, ConfigureTopic};
 use danube_catalog::{Storage, StorageMode, TopicOverrides};
 use danube_core::intent::Persistence;
-use danube_core::{Delivery, Fault, TopicId, TopicName};
+use danube_core::{Delivery, Fault, TopicId, TopicName, text};
 use danube_tier::{Cost, probe};
 use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
@@ -73,8 +73,11 @@ pub(super) async fn check_moves(context: &Context, next: Option<&Storage>) -> Re
 /// Whether the store does what a log needs; its place.
 pub(super) async fn try_out(storage: &Storage) -> Result<String, Fault> {
     let invalid = |error: danube_tier::PlaceError| Fault::invalid(error.to_string());
+    storage.check()?;
     let place = place(storage, danube_core::NodeId::ALONE).map_err(invalid)?;
-    let store = place.open().map_err(|error| Fault::precondition(error.to_string()))?;
+    place.check_text().map_err(invalid)?;
+    let closed = |error: danube_tier::PlaceError| storage.redact(&error.to_string());
+    let store = place.open().map_err(|error| Fault::precondition(closed(error)))?;
     let report = tokio::time::timeout(PROBE_TIMEOUT, probe(&store)).await.map_err(|_| {
         Fault::precondition(format!(
             "the store at {place} did not show within {} s that it can be trusted with a log; is it reachable from \
@@ -82,7 +85,7 @@ pub(super) async fn try_out(storage: &Storage) -> Result<String, Fault> {
             PROBE_TIMEOUT.as_secs()
         ))
     })?;
-    match report.fault() {
+    match report.fault().map(|fault| storage.redact(&fault)) {
         None => Ok(place.to_string()),
         Some(fault) => Err(Fault::precondition(format!(
             "the store at {place} cannot be trusted with a log: {fault}; danube tier doctor shows more"
@@ -143,7 +146,7 @@ pub(super) async fn describe(
     Ok(control::DescribeStorageResponse {
         costs: dearest.filter_map(cost).collect(),
         write_buffer: view.write_buffer().map(|buffer| {
-            let danube_catalog::WriteBuffer { profile, endpoints, .. } = buffer.shown();
+            let danube_catalog::WriteBuffer { profile, endpoints, .. } = buffer.redacted();
             control::WriteBuffer { profile, endpoints, why: context.storage.buffer_failing() }
         }),
         measured_ms: costs.as_ref().map(|costs| ms(costs.age())),
@@ -151,7 +154,8 @@ pub(super) async fn describe(
         place: place.map(|place| place.to_string()),
         state: word.to_owned(),
         behind_ms: behind.map(ms),
-        why,
+        why: why
+            .map(|why| text::message(&view.storage().map_or(why.clone(), |it| it.redact(&why)))),
         topics: topics as u64,
         objects: shipped.objects,
         bytes: requests.bytes_written,

@@ -146,8 +146,9 @@ fn refused(subject: &SubjectName, answer: &Answer) -> Fault {
     }
     if told < breaks.len() {
         text.push_str(&format!(
-            "; and {} more, which `danube ctl schemas check {subject}` lists",
-            breaks.len() - told
+            "; and {} more, which `danube ctl schemas check {}` lists",
+            breaks.len() - told,
+            danube_core::text::shell_operand(subject.as_str())
         ));
     }
     Fault::precondition(text)

@@ -7,6 +7,7 @@ use crate::security::Scope;
 use crate::{Catalog, Fields, ObjectKey, SYSTEM_NAMESPACE};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
+use danube_core::text::escape_document;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -64,10 +65,10 @@ fn has_own(catalog: &Catalog, name: &TopicName) -> bool {
 fn namespace(catalog: &Catalog, text: &mut String, name: &NamespaceName) {
     let fields = fields(catalog, &ObjectKey::Namespace(name.clone())).unwrap_or_default();
     if fields.is_empty() {
-        let _ = writeln!(text, "  - {name}");
+        let _ = writeln!(text, "  - {}", scalar(&name.as_str().into()));
         return;
     }
-    let _ = writeln!(text, "  - name: {name}");
+    let _ = writeln!(text, "  - name: {}", scalar(&name.as_str().into()));
     nested(text, 2, "policies", &fields, &[]);
 }
 
@@ -198,7 +199,7 @@ fn subscriptions(catalog: &Catalog, text: &mut String, name: &TopicName) {
         let ObjectKey::Subscription(_, subscription) = &key else { continue };
         // What it inherits is left to the topic.
         fields.retain(|field, value| own.get(field) != Some(value));
-        let _ = writeln!(text, "      - name: {subscription}");
+        let _ = writeln!(text, "      - name: {}", scalar(&subscription.as_str().into()));
         if let Some(kind) = fields.get("type") {
             write_line(text, 4, "type", Some(kind));
         }
@@ -235,7 +236,7 @@ fn write_line(text: &mut String, depth: usize, key: &str, value: Option<&Value>)
 fn scalar(value: &Value) -> String {
     match value {
         Value::String(text) if is_plain(text) => text.clone(),
-        other => other.to_string(),
+        other => escape_document(&other.to_string()).into_owned(),
     }
 }
 
@@ -245,5 +246,7 @@ fn is_plain(text: &str) -> bool {
         .next()
         .is_some_and(|c| c.is_ascii_alphabetic() || c == '/' || c.is_ascii_digit());
     let is_word = |c: char| c.is_ascii_alphanumeric() || "/_.-".contains(c);
-    first && text.chars().all(is_word) && !matches!(text, "true" | "false" | "null")
+    first
+        && text.chars().all(is_word)
+        && !matches!(text, "true" | "false" | "null" | "Null" | "NULL")
 }

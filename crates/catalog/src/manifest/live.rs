@@ -9,6 +9,7 @@ use crate::{
 };
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
 use danube_core::name::{SubscriptionName, TopicName};
+use danube_core::secret::REDACTED;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -56,13 +57,15 @@ pub(super) fn load_manager(set: &LoadManager) -> Fields {
     json!(set.rules()).as_object().cloned().into_iter().flatten().collect()
 }
 
-/// A store; of what may be a secret it is only told whether it is another one.
+/// Returns the fields of a store, with a fingerprint in place of each secret option.
+///
+/// Invariant: these values are stored, and [`revision`] of them decides how a stored change
+/// replays. The credentials of an endpoint URL are therefore redacted where fields are shown.
 pub(super) fn storage(storage: &Storage) -> Fields {
-    let shown = storage.shown_options();
     let options = storage.options.iter().map(|(name, value)| {
-        let text = match shown.get(name) {
-            Some(shown) if shown == value => value.clone(),
-            _ => redacted(value),
+        let text = match Storage::is_secret_option(name) && value != REDACTED {
+            true => redacted(value),
+            false => value.clone(),
         };
         (format!("options.{name}"), json!(text))
     });
