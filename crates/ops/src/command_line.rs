@@ -8,11 +8,15 @@ use crate::error::OpError;
 use crate::operation::{Call, Op};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgAction, Command};
+use danube_core::text::{message, shell_flag, shell_word};
 use serde_json::{Map, Value};
 use std::error::Error;
 
 /// The text that a person has in a file.
 const MANIFEST: &str = "manifest";
+
+/// Longest value that a displayed command spells out, in bytes.
+const VALUE_LEN_MAX: usize = 4_096;
 
 /// Arguments that a program knows under other names: an operation's name, then the program's.
 pub(crate) type Renamed = &'static [(&'static str, &'static str)];
@@ -23,24 +27,32 @@ type Word<'a> = (Option<&'a str>, Option<String>);
 impl Op {
     /// `danube ctl topics seek /default/jobs -s workers --to offset:80`, for a document of
     /// arguments as [`Op::read`] takes it. What is not set is left out. A manifest is a file.
+    /// Secrets are redacted, and a very long value is replaced by its length.
     pub fn command_line(&self, arguments: &Map<String, Value>) -> String {
         let (noun, verb) = self.spec.path;
         let mut line = String::from("danube ctl");
         for word in [noun, verb].into_iter().filter(|word| !word.is_empty()) {
             line += &format!(" {word}");
         }
-        for (flag, value) in words(&self.command(), arguments) {
-            line += &match (flag, value) {
-                (Some(MANIFEST), _) => " -f manifest.yaml".to_owned(),
-                (Some(flag), None) => format!(" --{flag}"),
-                (Some(flag), Some(value)) if value.starts_with('-') => {
-                    format!(" --{flag}={}", quoted(&value))
-                }
-                (Some(flag), Some(value)) => format!(" --{flag} {}", quoted(&value)),
-                (None, value) => format!(" {}", quoted(&value.unwrap_or_default())),
-            };
+        let shown = |value: String| match value.len() {
+            len if len > VALUE_LEN_MAX => format!("<{len} bytes>"),
+            _ => value,
+        };
+        let (mut operands, mut flags) = (Vec::new(), String::new());
+        for (flag, value) in words(&self.command(), &self.redact(arguments)) {
+            match (flag, value.map(shown)) {
+                (Some(MANIFEST), _) => flags += " -f manifest.yaml",
+                (Some(flag), None) => flags += &format!(" --{flag}"),
+                (Some(flag), Some(value)) => flags += &format!(" {}", shell_flag(flag, &value)),
+                (None, value) => operands.push(value.unwrap_or_default()),
+            }
         }
-        line
+        let quoted: String =
+            operands.iter().map(|value| format!(" {}", shell_word(value))).collect();
+        match operands.iter().any(|value| value.starts_with('-')) {
+            true => format!("{line}{flags} --{quoted}"),
+            false => format!("{line}{quoted}{flags}"),
+        }
     }
 
     /// A call from a document of arguments, as a program sends it.
@@ -50,7 +62,7 @@ impl Op {
     pub fn read(&'static self, arguments: Value) -> Result<Call, OpError> {
         match arguments {
             Value::Object(arguments) => self.read_as(&arguments, &[]),
-            other => Err(OpError::usage(format!("`{other}` is no document of arguments"))),
+            _ => Err(OpError::usage("the arguments are not a JSON object")),
         }
     }
 
@@ -141,18 +153,17 @@ fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
     };
     let all = |kind| texts(kind).iter().map(named).collect::<Vec<_>>().join(", ");
     let argument = all(ContextKind::InvalidArg);
-    let value = texts(ContextKind::InvalidValue).concat();
+    let value = message(&texts(ContextKind::InvalidValue).concat());
     match error.kind() {
         ErrorKind::MissingRequiredArgument => format!("{argument} is missing"),
         ErrorKind::InvalidValue if value.is_empty() => format!("{argument} is empty"),
         ErrorKind::InvalidValue => format!(
-            "{argument} is `{}`; known are {}",
-            value.escape_debug(),
+            "{argument} is `{value}`; known are {}",
             texts(ContextKind::ValidValue).join(", ")
         ),
         ErrorKind::ValueValidation => {
             let why = error.source().map(ToString::to_string).unwrap_or_default();
-            format!("{argument} is `{}`: {why}", value.escape_debug())
+            format!("{argument} is `{value}`: {}", message(&why))
         }
         ErrorKind::ArgumentConflict => {
             format!("{argument} and {} do not go together", all(ContextKind::PriorArg))
@@ -162,15 +173,6 @@ fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
             let text = error.to_string();
             text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
         }
-    }
-}
-
-/// A word as a shell takes it.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "/_-.:=,@+%".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 
@@ -202,8 +204,26 @@ mod tests {
             (
                 "topics",
                 "publish",
-                json!({"topic": "/d/t", "message": "it's -n; $(rm)\n", "namespace": "default"}),
-                "danube ctl topics publish /d/t --message 'it'\\''s -n; $(rm)\n'",
+                json!({"topic": "/d/t", "message": "it's -n; $(true)\n", "namespace": "default"}),
+                "danube ctl topics publish /d/t --message \"it's -n; \"'$(true)\n'",
+            ),
+            (
+                "schemas",
+                "set-compatibility",
+                json!({"subject": "-x y", "mode": "full"}),
+                "danube ctl schemas set-compatibility --mode full -- '-x y'",
+            ),
+            (
+                "topics",
+                "publish",
+                json!({"topic": "/d/t", "message": "x".repeat(70_000)}),
+                "danube ctl topics publish /d/t --message '<70000 bytes>'",
+            ),
+            (
+                "cluster write-buffer",
+                "enable",
+                json!({"endpoints": ["redis://:pw@h"]}),
+                "danube ctl cluster write-buffer enable --endpoints 'redis://<redacted>@h'",
             ),
             (
                 "topics",

@@ -1,6 +1,7 @@
 //! How an operation fails: what kind of failure, one clear sentence, and what to do about it.
 
-use danube_core::{Fault, FaultKind};
+use crate::view;
+use danube_core::{Fault, FaultKind, text};
 use std::fmt;
 
 /// What kind of failure, as far as a caller can act on it.
@@ -14,7 +15,7 @@ pub enum ErrorKind {
     Unreachable,
 }
 
-/// Why an operation did nothing.
+/// Why an operation did nothing. The constructors escape, truncate and redact what it quotes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpError {
     /// What kind of failure.
@@ -33,7 +34,7 @@ impl OpError {
     fn new(kind: ErrorKind, message: impl Into<String>) -> OpError {
         OpError {
             kind,
-            message: message.into(),
+            message: text::message(&message.into()),
             help: None,
             not_found: false,
             is_unknown_caller: false,
@@ -55,10 +56,17 @@ impl OpError {
         OpError::new(ErrorKind::Unreachable, message)
     }
 
+    /// Adds indented lines below the message, which is otherwise always one line.
+    #[must_use]
+    pub fn details(self, details: &[String]) -> OpError {
+        let lines = details.iter().map(|detail| format!("\n  {}", text::message(detail)));
+        OpError { message: view::message(&(self.message + &lines.collect::<String>())), ..self }
+    }
+
     /// Adds what to do next.
     #[must_use]
     pub fn help(self, help: impl Into<String>) -> OpError {
-        OpError { help: Some(help.into()), ..self }
+        OpError { help: Some(text::message(&help.into())), ..self }
     }
 }
 

@@ -23,6 +23,7 @@ mod operation;
 mod overview;
 mod reference;
 pub mod schemas;
+pub mod secret;
 pub mod security;
 mod serve;
 mod session;
@@ -35,6 +36,7 @@ pub mod view;
 mod words;
 
 pub use danube_catalog::access::{Effect, Permission};
+pub use danube_core::text;
 pub use danube_wire::connect::Credentials;
 pub use error::{ErrorKind, OpError};
 pub use list::{NOUNS, OPS, commands, find};

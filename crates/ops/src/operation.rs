@@ -5,8 +5,10 @@
 
 use crate::error::OpError;
 use crate::session::Session;
+use crate::view;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use danube_catalog::access::{Access, Effect};
+use danube_core::text::escape_document;
 use schemars::{JsonSchema, SchemaGenerator, generate::SchemaSettings};
 use serde::Serialize;
 use serde_json::Value;
@@ -55,6 +57,11 @@ pub trait Output: Serialize + JsonSchema + Send {
     /// The view for people, without a line end after the last line; empty when there is nothing.
     fn text(&self) -> String;
 
+    /// Returns whether the view is a document that may be saved to a file. It is never truncated.
+    fn is_document(&self) -> bool {
+        false
+    }
+
     /// What should be known besides, such as that there was more.
     fn notes(&self) -> Vec<String> {
         Vec::new()
@@ -81,7 +88,8 @@ pub trait Output: Serialize + JsonSchema + Send {
     }
 }
 
-/// The result of an operation of any type.
+/// The result of an operation of any type. `data` has whole values; all other text is escaped for
+/// a terminal, and truncated.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Reply {
     /// The document.
@@ -115,12 +123,15 @@ impl Reply {
         let data = serde_json::to_value(output).expect("plain data with text keys is JSON");
         Reply {
             data,
-            text: output.text(),
-            notes: output.notes(),
-            partial: output.partial(),
+            text: match output.is_document() {
+                true => escape_document(&output.text()).into_owned(),
+                false => view::bounded(&output.text()),
+            },
+            notes: output.notes().iter().map(|note| view::message(note)).collect(),
+            partial: output.partial().as_deref().map(view::message),
             is_secret: output.is_secret(),
             pending: output.pending(),
-            refused: output.refused(),
+            refused: output.refused().as_deref().map(view::message),
         }
     }
 }
@@ -154,7 +165,7 @@ pub struct Call {
 impl Call {
     /// What going back does not undo once it is done, in a sentence, unless whoever typed it has agreed.
     pub fn warning(&self) -> Option<String> {
-        if self.is_agreed { None } else { self.run.warning() }
+        if self.is_agreed { None } else { self.run.warning().as_deref().map(view::message) }
     }
 
     /// Runs it.

@@ -308,6 +308,17 @@ impl Tool {
         schema
     }
 
+    /// Returns `arguments` with their secrets replaced, as [`Op::redact`] does.
+    pub fn redact(&self, arguments: &Map<String, Value>) -> Map<String, Value> {
+        let own = |name: &str| {
+            let renamed = self.renamed.iter().find(|(_, shown)| *shown == name);
+            renamed.map_or(name, |(own, _)| own).to_owned()
+        };
+        let given = arguments.iter().map(|(name, value)| (own(name), value.clone()));
+        let redacted = self.op.redact(&given.collect());
+        arguments.keys().map(|name| (name.clone(), redacted[&own(name)].clone())).collect()
+    }
+
     /// The call that these arguments ask for.
     ///
     /// # Errors

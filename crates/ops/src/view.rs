@@ -1,5 +1,16 @@
 //! Pieces of a view for people: tables, text on one line, bytes as text.
 
+use danube_core::text;
+
+/// Longest cell of a table, in bytes. Every valid name fits.
+const CELL_LEN_MAX: usize = 2_048;
+/// Widest column, in characters. A longer cell shifts the rest of its own row only.
+const COLUMN_WIDTH_MAX: usize = 256;
+/// Longest line of a view that is not a document, in bytes.
+const LINE_LEN_MAX: usize = 16 << 10;
+/// Most lines of an error or a note.
+const MESSAGE_LINES_MAX: usize = 200;
+
 /// A payload as text: itself where it is UTF-8, else base64; and which of the two.
 pub fn payload(bytes: &[u8]) -> (String, &'static str) {
     match std::str::from_utf8(bytes) {
@@ -13,16 +24,31 @@ pub fn time(ms: u64) -> String {
     danube_core::position::Rfc3339(danube_core::WallMs(ms)).to_string()
 }
 
-/// Control characters escaped, all else as it is.
+/// Escapes control characters and bidirectional overrides, and leaves all else as it is.
 pub fn one_line(text: &str) -> String {
-    let mut line = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c.is_control() {
-            true => line.extend(c.escape_default()),
-            false => line.push(c),
-        }
+    text::escape_line(text).into_owned()
+}
+
+/// Joins `lines`, escaping the line breaks of any value that they quote.
+pub(crate) fn lines(lines: &[String]) -> String {
+    lines.iter().map(|line| text::escape_line(line)).collect::<Vec<_>>().join("\n")
+}
+
+/// Escapes and truncates each line of a finished view.
+pub(crate) fn bounded(view: &str) -> String {
+    let lines = view.split('\n').map(|line| text::excerpt(line, LINE_LEN_MAX));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Applies [`text::message`] to each line of an error or a note, and bounds the number of lines.
+pub(crate) fn message(message: &str) -> String {
+    let mut lines = message.split('\n');
+    let mut shown: Vec<_> = lines.by_ref().take(MESSAGE_LINES_MAX).map(text::message).collect();
+    match lines.count() {
+        0 => {}
+        more => shown.push(format!("… and {more} more lines")),
     }
-    line
+    shown.join("\n")
 }
 
 /// Base64 with padding (RFC 4648, section 4).
@@ -53,9 +79,9 @@ impl Table {
         Table { rows: vec![headings.iter().map(|heading| (*heading).to_owned()).collect()] }
     }
 
-    /// Adds one row, which has as many cells as there are headings.
+    /// Adds one row, which has as many cells as there are headings. Each is escaped and truncated.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        self.rows.push(cells.into_iter().map(|cell| text::excerpt(&cell, CELL_LEN_MAX)).collect());
     }
 
     /// The whole table, without a line end after the last row.
@@ -63,7 +89,7 @@ impl Table {
         let columns = self.rows[0].len();
         let width_of = |column: usize| {
             let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+            cells.map(|cell| cell.chars().count()).max().unwrap_or(0).min(COLUMN_WIDTH_MAX)
         };
         let widths: Vec<usize> = (0..columns).map(width_of).collect();
         let lines = self.rows.iter().map(|row| {
@@ -89,6 +115,18 @@ mod tests {
             /default/größe  Reliable
             /n/t            NonReliable"#]]
         .assert_eq(&table.render());
+    }
+
+    #[test]
+    fn a_cell_of_any_length_and_content_stays_in_its_row() {
+        let mut table = Table::new(&["KEY", "SIZE"]);
+        table.row(["k".repeat(70_000), "1".into()]);
+        table.row(["a\nb\u{202e}".into(), "2".into()]);
+        let view = table.render();
+        let [_, long, short] = view.lines().collect::<Vec<_>>()[..] else { panic!("{view}") };
+        assert_eq!(long.len(), CELL_LEN_MAX + "  1".len());
+        assert!(short.starts_with(r"a\nb\u{202e} "), "{short}");
+        assert_eq!(short.len(), COLUMN_WIDTH_MAX + "  2".len());
     }
 
     /// The vectors of RFC 4648, section 10.

@@ -48,6 +48,10 @@ impl Operation for ExportConfig {
 }
 
 impl Output for ConfigFile {
+    fn is_document(&self) -> bool {
+        true
+    }
+
     fn text(&self) -> String {
         self.content.trim_end().to_owned()
     }

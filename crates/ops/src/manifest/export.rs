@@ -46,6 +46,10 @@ impl Operation for Export {
 }
 
 impl Output for Exported {
+    fn is_document(&self) -> bool {
+        true
+    }
+
     fn text(&self) -> String {
         self.manifest.trim_end().to_owned()
     }

@@ -4,6 +4,7 @@
 //! asked for that.
 
 use crate::error::OpError;
+use crate::secret::SecretManifest;
 use danube_catalog::manifest::{self, Manifest};
 use danube_wire::proto::control::ManifestFile;
 use std::collections::HashMap;
@@ -22,7 +23,7 @@ pub struct ManifestArgs {
     /// The manifest, in YAML or JSON
     // For programs, which have no files here.
     #[arg(long, value_name = "TEXT", hide = true, conflicts_with = "file")]
-    manifest: Option<String>,
+    manifest: Option<SecretManifest>,
     /// Put environment variables in, written as ${NAME}
     #[arg(long)]
     env: bool,
@@ -46,7 +47,8 @@ impl ManifestArgs {
     pub(super) fn read(&self) -> Result<Files, OpError> {
         let mut read = Files::default();
         if let Some(text) = &self.manifest {
-            read.files.push(ManifestFile { name: "manifest".into(), text: text.clone() });
+            read.files
+                .push(ManifestFile { name: "manifest".into(), text: text.expose().to_owned() });
             return Ok(read);
         }
         for path in &self.file {

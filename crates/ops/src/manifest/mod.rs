@@ -40,9 +40,9 @@ impl Field {
             Some(Value::String(text)) => text.clone(),
             Some(other) => other.to_string(),
         };
-        match &self.old {
+        crate::view::one_line(&match &self.old {
             None => format!("{}: {}", self.field, shown(&self.new)),
             Some(_) => format!("{}: {} -> {}", self.field, shown(&self.old), shown(&self.new)),
-        }
+        })
     }
 }

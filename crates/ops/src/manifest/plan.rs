@@ -171,14 +171,11 @@ pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
 
 /// The refusal of a manifest that is wrong.
 fn wrong(problems: &[String]) -> OpError {
-    let mut message = match problems.len() {
+    let message = match problems.len() {
         1 => "the manifest is wrong in 1 place; nothing was changed".to_owned(),
         count => format!("the manifest is wrong in {count} places; nothing was changed"),
     };
-    for problem in problems {
-        message += &format!("\n  {problem}");
-    }
-    OpError::usage(message)
+    OpError::usage(message).details(problems)
 }
 
 fn line(problem: &control::ManifestProblem) -> String {

@@ -43,6 +43,10 @@ impl Operation for Get {
 }
 
 impl Output for Document {
+    fn is_document(&self) -> bool {
+        true
+    }
+
     fn text(&self) -> String {
         format!("{:#}", self.0)
     }

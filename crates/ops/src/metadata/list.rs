@@ -46,6 +46,10 @@ impl Operation for List {
 }
 
 impl Output for Documents {
+    fn is_document(&self) -> bool {
+        true
+    }
+
     fn text(&self) -> String {
         let lines = self.0.iter().map(|(key, document)| format!("{key} {document}"));
         lines.collect::<Vec<_>>().join("\n")

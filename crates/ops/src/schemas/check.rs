@@ -5,6 +5,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::view;
 use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_core::Compatibility;
@@ -181,7 +182,8 @@ impl Output for Verdict {
             let own = (found.version, found.direction.as_str());
             if heading != Some(own) {
                 heading = Some(own);
-                lines.push(format!("\n{} version {}:", for_whom(&found.direction), found.version));
+                lines.push(String::new());
+                lines.push(format!("{} version {}:", for_whom(&found.direction), found.version));
             }
             let path = if found.path.is_empty() { "(the top)" } else { &found.path };
             lines.push(format!("  {path}  [{}]", found.rule));
@@ -197,12 +199,14 @@ impl Output for Verdict {
             }
         }
         for warning in &self.warnings {
+            lines.push(String::new());
             lines.push(format!(
-                "\nwarning, version {}: {}  [{}]\n    {}",
-                warning.version, warning.path, warning.rule, warning.why
+                "warning, version {}: {}  [{}]",
+                warning.version, warning.path, warning.rule
             ));
+            lines.push(format!("    {}", warning.why));
         }
-        lines.join("\n")
+        view::lines(&lines)
     }
 
     fn notes(&self) -> Vec<String> {

@@ -5,6 +5,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::SubjectName;
 use danube_wire::proto::danube_schema::{
@@ -109,6 +110,10 @@ impl From<GetSchemaResponse> for Version {
 }
 
 impl Output for Version {
+    fn is_document(&self) -> bool {
+        true
+    }
+
     fn text(&self) -> String {
         let mut lines = vec![
             format!("Subject: {}", self.subject),
@@ -117,13 +122,13 @@ impl Output for Version {
             format!("Type: {}", self.schema_type),
             format!("Compatibility: {}", self.compatibility_mode),
             format!("Fingerprint: {}", self.fingerprint),
-            format!("Created: {} by {}", at_seconds(self.created_at), self.created_by),
+            format!("Created: {} by {}", at_seconds(self.created_at), one_line(&self.created_by)),
         ];
         if !self.description.is_empty() {
-            lines.push(format!("Description: {}", self.description));
+            lines.push(format!("Description: {}", one_line(&self.description)));
         }
         if !self.tags.is_empty() {
-            lines.push(format!("Tags: {}", self.tags.join(", ")));
+            lines.push(format!("Tags: {}", one_line(&self.tags.join(", "))));
         }
         if !self.definition.is_empty() {
             lines.push(format!("\n{}", self.definition.trim_end()));

@@ -5,6 +5,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::view;
 use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
 use danube_core::{Fault, TopicName};
@@ -108,6 +109,6 @@ impl Output for Cancelled {
             self.topics.iter().map(|topic| format!("cancelled {} on {topic}", self.root)).collect();
         lines.push(format!("interrupted: {}", self.interrupted));
         lines.extend(self.gaps.iter().map(|gap| format!("it may go on elsewhere: {gap}")));
-        lines.join("\n")
+        view::lines(&lines)
     }
 }

@@ -69,6 +69,10 @@ impl Operation for InferSchema {
 }
 
 impl Output for Inferred {
+    fn is_document(&self) -> bool {
+        true
+    }
+
     /// The schema alone, so that it can go into a file and be registered.
     fn text(&self) -> String {
         format!("{:#}", self.json_schema)

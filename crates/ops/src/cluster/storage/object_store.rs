@@ -1,9 +1,10 @@
 //! `cluster storage object-store`.
 
 use super::{Configured, configure, level};
-use crate::args::{Pair, pairs};
+use crate::args::pairs;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
+use crate::secret::SecretOption;
 use crate::session::Session;
 use crate::words;
 use danube_catalog::access::{self, Effect};
@@ -20,7 +21,7 @@ pub struct ObjectStore {
     root: String,
     /// How to get in, such as endpoint=http://127.0.0.1:9000, access_key=..., secret_key=...
     #[arg(long = "option", value_name = "NAME=VALUE")]
-    options: Vec<Pair>,
+    options: Vec<SecretOption>,
     /// What new topics with an intent promise of it [default: wal_shipped]
     #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
     persistence: Option<String>,
@@ -39,11 +40,12 @@ impl Operation for ObjectStore {
     };
 
     async fn run(self, session: &Session) -> Result<Configured, OpError> {
+        let options = pairs(&SecretOption::expose_all(&self.options)?)?;
         let request = ConfigureClusterStorageRequest {
             mode: "object_store".to_owned(),
             backend: self.backend,
             root: self.root,
-            options: pairs(&self.options)?.into_iter().chain(level(self.persistence)).collect(),
+            options: options.into_iter().chain(level(self.persistence)).collect(),
             force: self.force,
         };
         configure(session, request).await

@@ -3,6 +3,7 @@
 use super::{Configured, configure};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
+use crate::secret::SecretUrl;
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
@@ -12,7 +13,7 @@ use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 pub struct Enable {
     /// A server, such as redis://buffer.example:6379, or rediss:// with TLS; the primary among several is written to
     #[arg(long = "endpoints", value_name = "URL", value_delimiter = ',')]
-    endpoints: Vec<String>,
+    endpoints: Vec<SecretUrl>,
     /// ha: a replica has each publish within 100 ms, or it is refused; dev: no replica is waited for
     #[arg(long, value_name = "PROFILE", value_parser = ["ha", "dev"])]
     profile: Option<String>,
@@ -42,7 +43,7 @@ impl Operation for Enable {
     async fn run(self, session: &Session) -> Result<Configured, OpError> {
         let request = ConfigureWriteBufferRequest {
             enabled: true,
-            endpoints: self.endpoints,
+            endpoints: self.endpoints.iter().map(|url| url.expose().to_owned()).collect(),
             profile: self.profile,
             wait_replicas: self.wait_replicas,
             wait_timeout_ms: self.wait_timeout_ms,
