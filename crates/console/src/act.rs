@@ -5,6 +5,7 @@
 use crate::access::{Access, check_form};
 use crate::admin::find;
 use crate::form;
+use crate::held::HELD;
 use crate::layout::{Page, capital, sentence};
 use crate::links::base;
 use crate::outcome::{OUTCOME, Outcome};
@@ -54,7 +55,10 @@ pub(crate) async fn post(shared: &Shared, request: &Request) -> Result<Done, Pro
 }
 
 async fn carry_out(shared: &Shared, request: &Request, op: &'static Op) -> Result<Done, Problem> {
-    let arguments = form::arguments(op, &request.form)?;
+    let mut arguments = form::arguments(op, &request.form)?;
+    if let Some(id) = request.field(HELD) {
+        arguments.extend(shared.held.find(op, id)?);
+    }
     let is_dry = arguments.get("dry_run") == Some(&Value::Bool(true));
     let changes = op.spec.effect != Effect::Read && !is_dry;
     if shared.access != Access::On && changes {
@@ -131,7 +135,7 @@ async fn confirm(
             p { strong { (sentence(&warning.unwrap_or_else(|| op.about()))) } }
             p { "Once it is done, going back does not undo it." }
         }
-        @for (name, value) in arguments.iter().filter(|(name, _)| form::is_long(name)) {
+        @for (name, value) in op.redact(&arguments).iter().filter(|(name, _)| form::is_long(name)) {
             h2 { "With this " (name) }
             pre.payload tabindex="0" { (value.as_str().unwrap_or_default()) }
         }
@@ -141,7 +145,7 @@ async fn confirm(
         }
         form method="post" action=(form::path(op)) {
             (form::token(shared))
-            (form::hidden(&arguments))
+            (form::carried(shared, op, &arguments))
             input type="hidden" name="confirmed" value="yes";
             @if let Some(then) = then { input type="hidden" name="then" value=(then); }
             div.actions {

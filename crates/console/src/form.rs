@@ -5,6 +5,7 @@
 use crate::access::Access;
 use crate::act::verb;
 use crate::admin::OpPath;
+use crate::held::HELD;
 use crate::layout::capital;
 use crate::problem::Problem;
 use crate::request::Pairs;
@@ -118,7 +119,10 @@ pub(crate) fn of(
             input type="hidden" name=(WHOLE) value="yes";
             input type="hidden" name="then" value=(then);
             @for (name, property) in fields {
-                (field(&name, property, required.contains(&name.as_str()), given(&name)))
+                @let given = given(&name);
+                @let shown = given.as_deref().map(|given| without_secrets(op, &name, property, given));
+                @if shown != given { (secrets_omitted()) }
+                (field(&name, property, required.contains(&name.as_str()), shown))
             }
             @if is_allowed { button class=(class(op)) type="submit" { (verb) } }
             @else { p.notice { "The console is read-only here, so this can only be done in a shell." } }
@@ -220,8 +224,37 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Pro
     Ok(arguments)
 }
 
-/// The same document as hidden fields, for a form that comes after.
-pub(crate) fn hidden(arguments: &Map<String, Value>) -> Markup {
+/// Carries `arguments` to the next step of a form. Those that hold a secret stay on the server.
+pub(crate) fn carried(shared: &Shared, op: &Op, arguments: &Map<String, Value>) -> Markup {
+    let (secrets, public): (Map<_, _>, Map<_, _>) =
+        arguments.clone().into_iter().partition(|(name, value)| op.holds_secret(name, value));
+    html! {
+        (hidden(&public))
+        @if !secrets.is_empty() {
+            input type="hidden" name=(HELD) value=(shared.held.hold(op, secrets).as_str());
+        }
+    }
+}
+
+/// Says that a form was filled in again without its secrets.
+pub(crate) fn secrets_omitted() -> Markup {
+    html! { p.notice { "Values that may hold credentials are not shown again. Enter them again to send this form." } }
+}
+
+/// Returns `given` without the secrets in it; of a list, the other lines remain.
+fn without_secrets(op: &Op, name: &str, property: &Value, given: &str) -> String {
+    if property["type"] != "array" {
+        let is_secret = op.holds_secret(name, &Value::from(given));
+        return if is_secret { String::new() } else { given.to_owned() };
+    }
+    let lines: Vec<&str> = given.split('\n').collect();
+    let redacted = op.redact(&Map::from_iter([(name.to_owned(), Value::from(lines.clone()))]));
+    let pairs = lines.into_iter().zip(redacted[name].as_array().into_iter().flatten());
+    let public = pairs.filter(|(line, redacted)| *redacted == line);
+    public.map(|(line, _)| line).collect::<Vec<_>>().join("\n")
+}
+
+fn hidden(arguments: &Map<String, Value>) -> Markup {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),

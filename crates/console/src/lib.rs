@@ -14,6 +14,7 @@ mod admin;
 mod assets;
 mod chart;
 mod form;
+mod held;
 mod layout;
 mod links;
 mod live;
@@ -27,6 +28,7 @@ mod server;
 mod sign_in;
 #[cfg(test)]
 mod tests;
+mod visible;
 mod words;
 
 pub use access::Access;

@@ -2,7 +2,11 @@
 //! a figure with its chart.
 
 use crate::request::topic_path;
+use danube_ops::text::{excerpt, shell_flag};
 use maud::{Markup, html};
+
+/// Bytes of a routing key that a table shows.
+const KEY_LEN_MAX: usize = 256;
 
 /// To a topic, by its name.
 pub(crate) fn topic(name: &str) -> Markup {
@@ -57,7 +61,7 @@ pub(crate) fn heads(caption: &str, columns: &[&str]) -> Markup {
 
 /// A message's key in a table.
 pub(crate) fn key(key: Option<&str>) -> Markup {
-    html! { td.none[key.is_none()] data-label="Key" { (key.unwrap_or("—")) } }
+    html! { td.none[key.is_none()] data-label="Key" { (excerpt(key.unwrap_or("—"), KEY_LEN_MAX)) } }
 }
 
 /// A figure in a table; nothing at all is told more quietly.
@@ -67,10 +71,12 @@ pub(crate) fn figure(label: &str, value: &str) -> Markup {
 
 /// The line for a shell that sends a topic its first message.
 pub(crate) fn produce(topic: &str) -> Markup {
-    html! { code { "danube produce --topic " (topic) " --message hello" } }
+    html! { code { "danube produce " (shell_flag("topic", topic)) " --message hello" } }
 }
 
 /// The line for a shell that receives what a subscription gets.
 pub(crate) fn consume(topic: &str, subscription: &str) -> Markup {
-    html! { code { "danube consume --topic " (topic) " --subscription " (subscription) } }
+    let (topic, subscription) =
+        (shell_flag("topic", topic), shell_flag("subscription", subscription));
+    html! { code { "danube consume " (topic) " " (subscription) } }
 }

@@ -62,7 +62,7 @@ impl Viewer {
             () = tokio::time::sleep(PAUSE) => {}
         }
         let event = match crate::pages::show(&self.shared, &self.request).await {
-            Ok(page) => self.told(page.live.map(|live| live.into_string()).unwrap_or_default()),
+            Ok(page) => self.told(page.live.map(crate::visible::html).unwrap_or_default()),
             Err(problem) => {
                 self.is_over = true;
                 Event::default().event("over").data(problem.message.replace(['\r', '\n'], " "))

@@ -29,7 +29,7 @@ impl Request {
         let parts = path.split('/').filter(|part| !part.is_empty());
         Request {
             target: query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}")),
-            parts: parts.map(|part| percent_decode_str(part).decode_utf8_lossy().into()).collect(),
+            parts: parts.map(decode_part).collect(),
             query: pairs(query.unwrap_or_default().as_bytes()),
             ..Request::default()
         }
@@ -74,7 +74,23 @@ pub(crate) fn pairs(encoded: &[u8]) -> Pairs {
 
 /// A path of these parts.
 pub(crate) fn path(parts: &[&str]) -> String {
-    parts.iter().map(|part| format!("/{}", utf8_percent_encode(part, PART))).collect()
+    parts.iter().map(|part| format!("/{}", encode_part(part))).collect()
+}
+
+/// Encodes one path segment. Browsers resolve `.` and `..` even when they are percent-encoded, so
+/// these two get the prefix `!`, which is encoded in every other name.
+fn encode_part(part: &str) -> String {
+    match part {
+        "." | ".." => format!("!{part}"),
+        _ => utf8_percent_encode(part, PART).to_string(),
+    }
+}
+
+fn decode_part(part: &str) -> String {
+    match part {
+        "!." | "!.." => part[1..].to_owned(),
+        _ => percent_decode_str(part).decode_utf8_lossy().into(),
+    }
 }
 
 /// The page of a topic, and what is below it. What follows the namespace is one part of the path, its

@@ -7,6 +7,7 @@
 use crate::access::{Access, Token, check_form, check_host};
 use crate::act::{self, Done};
 use crate::admin::Admin;
+use crate::held::HeldSecrets;
 use crate::layout::{self, Page, THEMES};
 use crate::live;
 use crate::outcome::Outcomes;
@@ -60,6 +61,7 @@ pub(crate) struct Shared {
     pub(crate) http: SocketAddr,
     pub(crate) token: Token,
     pub(crate) outcomes: Outcomes,
+    pub(crate) held: HeldSecrets,
     pub(crate) viewers: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
 }
@@ -75,6 +77,7 @@ impl Console {
             http: options.http,
             token: Token::new(),
             outcomes: Outcomes::default(),
+            held: HeldSecrets::default(),
             viewers: Arc::new(Semaphore::new(live::VIEWERS_MAX)),
             stopping: options.stopping,
         };
@@ -216,5 +219,5 @@ fn theme(shared: &Shared, request: &Request) -> Result<Response, Problem> {
 }
 
 fn render(shared: &Shared, request: &Request, page: &Page) -> Response {
-    Html(layout::document(page, shared, request).into_string()).into_response()
+    Html(crate::visible::html(layout::document(page, shared, request))).into_response()
 }

@@ -57,6 +57,8 @@ pub(crate) async fn plan(shared: &Shared, request: &Request) -> Result<Page, Pro
     let wanted = json!({"manifest": manifest, "dry_run": true});
     let op = known(("", "apply"));
     let Answer { data, line } = shared.admin.read::<Plan>(("", "apply"), wanted).await?;
+    let arguments = crate::admin::arguments(json!({"manifest": manifest}));
+    let is_secret = op.holds_secret("manifest", &arguments["manifest"]);
     let summary = &data.summary;
     let changes = summary.create + summary.update + summary.prune;
     let body = html! {
@@ -76,7 +78,7 @@ pub(crate) async fn plan(shared: &Shared, request: &Request) -> Result<Page, Pro
         @if changes > 0 && !data.refused {
             form method="post" action=(form::path(op)) {
                 (form::token(shared))
-                input type="hidden" name="arg.manifest" value=(manifest);
+                (form::carried(shared, op, &arguments))
                 input type="hidden" name="then" value="/topics";
                 div.actions {
                     @if shared.access == Access::On { button.action type="submit" { "Apply it" } }
@@ -85,9 +87,9 @@ pub(crate) async fn plan(shared: &Shared, request: &Request) -> Result<Page, Pro
             }
         }
         h2 { "The manifest" }
-        (fields(shared, manifest))
+        @if is_secret { (form::secrets_omitted()) }
+        (fields(shared, if is_secret { "" } else { manifest }))
     };
-    let arguments = crate::admin::arguments(json!({"manifest": manifest}));
     Ok(Page {
         title: "Plan".to_owned(),
         section: "/apply",

@@ -1,0 +1,55 @@
+//! The last pass over every page: makes control characters visible and truncates very long text.
+//!
+//! The templates escape markup. They leave bidirectional overrides, with which a stored name could
+//! reorder the text around it, and they do not bound the length of a value.
+
+use danube_ops::text::escape_lines;
+use maud::Markup;
+
+/// Longest text between two tags, in bytes, outside the elements that show a whole value.
+const TEXT_LEN_MAX: usize = 8 << 10;
+
+/// Returns `markup` as HTML. Attributes and text areas are unchanged, since forms send them back.
+pub(crate) fn html(markup: Markup) -> String {
+    let source = markup.into_string();
+    let mut html = String::with_capacity(source.len());
+    let mut is_whole = false;
+    // The templates escape `<` and `>` in text and attributes, so each one delimits a tag.
+    for piece in source.split_inclusive('>') {
+        let (text, tag) = piece.split_at(piece.find('<').unwrap_or(piece.len()));
+        if tag == "</textarea>" {
+            html += text;
+        } else if is_whole || text.len() <= TEXT_LEN_MAX {
+            html += &escape_lines(text);
+        } else {
+            html += &escape_lines(&text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
+            html.push('…');
+        }
+        html += tag;
+        is_whole = tag.starts_with("<pre") || (is_whole && tag != "</pre>");
+    }
+    html
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_made_visible_and_form_values_are_kept() {
+        let value = "a\u{202e}>\u{1b}";
+        let page = maud::html! { p { (value) } input value=(value); textarea { (value) } };
+        assert_eq!(
+            html(page),
+            "<p>a\\u{202e}&gt;\\u{1b}</p><input value=\"a\u{202e}&gt;\u{1b}\">\
+             <textarea>a\u{202e}&gt;\u{1b}</textarea>"
+        );
+    }
+
+    #[test]
+    fn long_text_is_truncated_outside_preformatted_blocks() {
+        let long = "x".repeat(3 * TEXT_LEN_MAX);
+        let page = html(maud::html! { pre { code { (long) } } p { (long) } });
+        assert_eq!(page.matches('x').count(), 4 * TEXT_LEN_MAX);
+    }
+}
