@@ -26,6 +26,7 @@ mod doctor;
 mod failure;
 mod health;
 mod keep_lines;
+mod log_format;
 mod manual;
 mod mcp;
 mod notify;
@@ -38,6 +39,7 @@ mod signals;
 mod start;
 mod tier;
 mod traces;
+mod usage;
 mod version;
 mod wire;
 mod yaml;
@@ -94,7 +96,9 @@ fn main() -> ExitCode {
     complete::if_asked();
     do_without_huge_pages();
     use_all_descriptors();
-    let cli = Cli::parse_from(ctl::official_words(std::env::args_os()));
+    let words = ctl::official_words(std::env::args_os());
+    let cli = Cli::try_parse_from(&words)
+        .unwrap_or_else(|error| usage::clean(error, &Cli::command(), &words).exit());
     let mut threads = tokio::runtime::Builder::new_multi_thread();
     if let Command::Start(_) | Command::Bench(_) = cli.command {
         threads.worker_threads(workers());

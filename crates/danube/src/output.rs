@@ -5,6 +5,7 @@
 
 use crate::failure::Failure;
 use crate::yaml;
+use danube_core::text::escape_document;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::io::{ErrorKind, Write};
@@ -24,12 +25,21 @@ pub enum Format {
     Yaml,
 }
 
-/// Writes `text` and a line end to stdout.
+/// Writes `text` and a line end to stdout. Control characters are escaped in a way that keeps the
+/// value of a JSON or YAML document.
 ///
 /// # Errors
 /// [`Exit::PipeClosed`](crate::failure::Exit::PipeClosed) when nobody reads any more;
 /// [`Exit::Refused`](crate::failure::Exit::Refused) when the disk behind stdout is full.
 pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {
+    styled_line(escape_document(text.as_ref()))
+}
+
+/// Writes `text` with its escape sequences. It must not hold stored text.
+///
+/// # Errors
+/// As [`line`].
+pub fn styled_line(text: impl AsRef<str>) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
     let written =
         stdout.write_all(format!("{}\n", text.as_ref()).as_bytes()).and_then(|()| stdout.flush());

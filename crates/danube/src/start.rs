@@ -8,6 +8,7 @@
 use crate::config::{Flags, LogFormat, Settings};
 use crate::failure::Failure;
 use crate::keep_lines::KeepLines;
+use crate::log_format::{JsonLines, TextFields};
 use crate::notify;
 use crate::output;
 use crate::secrets;
@@ -19,7 +20,7 @@ use danube_broker::{
     Broker, BrokerOptions, CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, Inside, Logs,
 };
 use danube_console::{Access, Console, Options};
-use danube_tier::Place;
+use danube_ops::secret::{SecretOption, SecretUrl};
 use std::io::IsTerminal;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -38,8 +39,8 @@ pub struct Arguments {
     #[arg(long, value_name = "URL")]
     restore_from: Option<String>,
     /// How to get in there, such as endpoint=http://127.0.0.1:9000
-    #[arg(long = "store-option", value_name = "NAME=VALUE", value_parser = tier::pair, requires = "restore_from")]
-    store_options: Vec<(String, String)>,
+    #[arg(long = "store-option", value_name = "NAME=VALUE", requires = "restore_from")]
+    store_options: Vec<SecretOption>,
     /// What has become of the broker that wrote it: gone; ended: it may live, and its log is taken away from it; stays:
     /// it goes on, and this is a copy
     #[arg(
@@ -53,7 +54,7 @@ pub struct Arguments {
     restore_owner: Owner,
     /// Where the write buffer is that has the newest messages, if it is not where it was; none: do without them
     #[arg(long, value_name = "URL", requires = "restore_from")]
-    restore_buffer: Option<String>,
+    restore_buffer: Option<SecretUrl>,
 }
 
 /// What has become of the broker that wrote a log.
@@ -166,13 +167,13 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 async fn restore(
     options: &BrokerOptions,
     url: Option<String>,
-    store: Vec<(String, String)>,
+    store: Vec<SecretOption>,
     owner: Owner,
-    buffer: Option<String>,
+    buffer: Option<SecretUrl>,
 ) -> Result<(), Failure> {
     let Some(url) = url else { return Ok(()) };
-    let place = Place::parse(&url, store.into_iter().collect());
-    let place = place.map_err(|error| Failure::usage(error.to_string()))?;
+    let place = tier::place(&url, &store)?;
+    let buffer = buffer.as_ref().map(SecretUrl::expose);
     let owner = match owner {
         Owner::Gone => danube_tier::Owner::Gone,
         Owner::Ended => danube_tier::Owner::Ended,
@@ -185,7 +186,7 @@ async fn restore(
             tracing::info!(%place, "restoring the log: {} MiB", bytes >> 20);
         }
     };
-    match danube_broker::restore(options, &place, owner, buffer.as_deref(), progress).await {
+    match danube_broker::restore(options, &place, owner, buffer, progress).await {
         Ok(Some(bytes)) => tracing::info!(%place, bytes, "the log is restored"),
         Ok(None) => tracing::info!("there is a log already, so none is restored"),
         Err(error) => return Err(Failure::refused(format!("cannot restore the log: {error}"))),
@@ -209,11 +210,14 @@ fn start_logging(format: LogFormat, level: Option<&str>, kept: Logs) -> Result<F
     let flush = Flush(log.clone());
     let lines = tracing_subscriber::fmt::layer()
         // It would say so with `eprintln!`, which panics where stderr cannot be written.
-        .log_internal_errors(false)
-        .with_writer(move || log.clone());
+        .log_internal_errors(false);
     let lines = match format {
-        LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
-        LogFormat::Json => lines.json().boxed(),
+        LogFormat::Text => lines
+            .with_ansi(std::io::stderr().is_terminal())
+            .fmt_fields(TextFields)
+            .with_writer(move || log.clone())
+            .boxed(),
+        LogFormat::Json => lines.json().with_writer(move || JsonLines(log.clone())).boxed(),
     };
     tracing_subscriber::registry().with(filter).with(lines).with(KeepLines(kept)).init();
     Ok(flush)

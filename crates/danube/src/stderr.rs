@@ -19,9 +19,15 @@ const LINES_MAX: usize = 4_096;
 /// How long the end of the process waits for the last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints a line on stderr, as `eprintln!` does, and goes on where that is not possible.
+/// Prints a line on stderr through [`print_line`], and goes on where that is not possible.
 macro_rules! tell {
-    ($($text:tt)*) => { $crate::stderr::print(format_args!("{}\n", format_args!($($text)*))) };
+    ($($text:tt)*) => { $crate::stderr::print_line(format_args!($($text)*)) };
+}
+
+/// Prints `text` and a line end. Each of its lines is escaped, truncated and redacted.
+pub fn print_line(text: fmt::Arguments<'_>) {
+    let lines: Vec<String> = text.to_string().split('\n').map(danube_core::text::message).collect();
+    print(format_args!("{}\n", lines.join("\n")));
 }
 
 /// Prints `text` as it is.

@@ -6,6 +6,7 @@
 use super::hidden::Hidden;
 use crate::yaml;
 use danube_broker::{BrokerOptions, ConfigFiles};
+use danube_core::secret::redact_url;
 use figment::value::{Dict, Map};
 use figment::{Metadata, Profile, Provider};
 use serde::{Deserialize, Serialize};
@@ -91,6 +92,7 @@ impl Layer {
         const HEAD: &str = "# For danube start --config-file. Secrets are left out, and so is all that the catalog has.\n";
         let mut shown = Layer { cluster_secret: None, ..self.clone() };
         shown.auth.jwt.secret_key = None;
+        shown.otlp_endpoint = shown.otlp_endpoint.as_deref().map(redact_url);
         // It went through serde on its way here.
         let document = serde_json::to_value(shown).unwrap_or_default();
         ConfigFiles {

@@ -52,7 +52,7 @@ impl Stage {
     /// Begins a part of the story.
     pub async fn heading(&self, text: &str) -> Result<(), Failure> {
         output::line("")?;
-        output::line(self.coloured(BOLD, text))?;
+        output::styled_line(self.coloured(BOLD, text))?;
         self.pause(READ).await;
         Ok(())
     }
@@ -73,7 +73,7 @@ impl Stage {
         how: &str,
     ) -> Result<(), Failure> {
         let colour = if turn == Turn::Good { GREEN } else { RED };
-        output::line(format!("    {who:<10}{what:<18}{}", self.coloured(colour, how)))?;
+        output::styled_line(format!("    {who:<10}{what:<18}{}", self.coloured(colour, how)))?;
         self.pause(BEAT).await;
         Ok(())
     }
@@ -81,7 +81,7 @@ impl Stage {
     /// Types `danube ctl` with these words, does it, and shows what it says.
     pub async fn ctl(&self, words: &str) -> Result<Reply, Failure> {
         let typed = format!("$ danube ctl {words}");
-        output::line(format!("  {}", self.coloured(BOLD, &typed)))?;
+        output::styled_line(format!("  {}", self.coloured(BOLD, &typed)))?;
         self.pause(READ).await;
         let (words, as_json) = match words.strip_suffix(" --output json") {
             Some(words) => (words, true),
@@ -90,7 +90,7 @@ impl Stage {
         let reply = self.ask(words).await?;
         let text = if as_json { format!("{:#}", reply.data) } else { reply.text.clone() };
         for line in text.lines() {
-            output::line(format!("    {}", self.coloured(DIM, line)))?;
+            output::styled_line(format!("    {}", self.coloured(DIM, line)))?;
         }
         self.pause(READ).await;
         Ok(reply)

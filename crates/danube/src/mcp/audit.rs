@@ -3,9 +3,10 @@
 //! Law: a call whose line cannot be written does not happen.
 
 use crate::failure::Failure;
-use danube_core::WallMs;
 use danube_core::position::Rfc3339;
-use serde_json::{Map, Value, json};
+use danube_core::secret::redact_urls;
+use danube_core::{WallMs, text};
+use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::Path;
@@ -14,6 +15,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Characters of one argument that are written down.
 const ARGUMENT_LEN_MAX: usize = 256;
+/// Entries of one list or object that are written down.
+const ENTRIES_MAX: usize = 64;
+/// Levels of lists and objects that are written down: the arguments, and a list in them.
+const DEPTH_MAX: usize = 2;
 
 /// Where the lines go.
 #[derive(Debug)]
@@ -27,7 +32,8 @@ pub(super) struct Audit {
 pub(super) struct Line<'a> {
     pub(super) client: &'a str,
     pub(super) tool: &'a str,
-    pub(super) arguments: &'a Map<String, Value>,
+    /// With their secrets already redacted.
+    pub(super) arguments: &'a Value,
     /// `asked`, then `ok`, `refused` or `failed`.
     pub(super) outcome: &'a str,
     pub(super) why: Option<&'a str>,
@@ -52,13 +58,13 @@ impl Audit {
         let document = json!({
             "audit": "mcp",
             "at": Rfc3339(now).to_string(),
-            "client": line.client,
-            "tool": line.tool,
-            "arguments": line.arguments.iter().map(|(k, v)| (k.clone(), shortened(v))).collect::<Map<_, _>>(),
+            "client": shortened(line.client),
+            "tool": shortened(line.tool),
+            "arguments": bounded(line.arguments, DEPTH_MAX),
             "outcome": line.outcome,
-            "why": line.why,
+            "why": line.why.map(text::message),
         });
-        let text = format!("{document}\n");
+        let text = format!("{}\n", text::escape_document(&document.to_string()));
         match &self.file {
             Some(file) => {
                 let mut file = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -69,12 +75,29 @@ impl Audit {
     }
 }
 
-fn shortened(value: &Value) -> Value {
+/// Truncates every string, list and object in `value`.
+fn bounded(value: &Value, depth: usize) -> Value {
     match value {
-        Value::String(text) if text.chars().count() > ARGUMENT_LEN_MAX => {
-            let kept: String = text.chars().take(ARGUMENT_LEN_MAX).collect();
-            format!("{kept}… ({} bytes)", text.len()).into()
+        Value::String(text) => shortened(text).into(),
+        Value::Array(_) | Value::Object(_) if depth == 0 => "…".into(),
+        Value::Array(values) => {
+            let kept = values.iter().take(ENTRIES_MAX).map(|value| bounded(value, depth - 1));
+            let rest =
+                (values.len() > ENTRIES_MAX).then(|| format!("… ({} entries)", values.len()));
+            kept.chain(rest.map(Value::from)).collect()
+        }
+        Value::Object(fields) => {
+            let kept = fields.iter().take(ENTRIES_MAX);
+            kept.map(|(name, value)| (shortened(name), bounded(value, depth - 1))).collect()
         }
         other => other.clone(),
+    }
+}
+
+fn shortened(text: &str) -> String {
+    let redacted = redact_urls(text);
+    match redacted.char_indices().nth(ARGUMENT_LEN_MAX) {
+        Some((end, _)) => format!("{}… ({} bytes)", &redacted[..end], text.len()),
+        None => redacted.into_owned(),
     }
 }

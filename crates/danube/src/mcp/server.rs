@@ -3,6 +3,8 @@
 use super::audit::{Audit, Line};
 use super::{prompts, resources};
 use crate::channel::Target;
+use danube_core::secret::REDACTED;
+use danube_core::text::{escape_document, message};
 use danube_ops::tools::{Level, Tool, tool, tools};
 use danube_ops::{Effect, OpError, Permission, Session};
 use rmcp::model::{
@@ -61,16 +63,17 @@ impl Server {
         name: &str,
         arguments: Map<String, Value>,
     ) -> Result<CallToolResult, ErrorData> {
+        let audited = redact(name, &arguments);
         let Some(tool) = tool(self.level, name) else {
-            self.note(client, name, &arguments, "refused", Some("no such tool is offered"))?;
+            self.note(client, name, &audited, "refused", Some("no such tool is offered"))?;
             let message = format!("no tool `{name}` is offered; {}", self.level.about());
             return Err(ErrorData::invalid_params(message, None));
         };
-        self.note(client, name, &arguments, "asked", None)?;
-        let call = match tool.call(self.level, arguments.clone()) {
+        self.note(client, name, &audited, "asked", None)?;
+        let call = match tool.call(self.level, arguments) {
             Ok(call) => call,
             Err(error) => {
-                self.note(client, name, &arguments, "refused", Some(&error.message))?;
+                self.note(client, name, &audited, "refused", Some(&error.message))?;
                 return Ok(failed(&error));
             }
         };
@@ -78,9 +81,9 @@ impl Server {
             Ok(reply) => {
                 let no = reply.refused.clone().or_else(|| reply.partial.clone());
                 let outcome = if no.is_some() { "failed" } else { "ok" };
-                self.note(client, name, &arguments, outcome, no.as_deref())?;
+                self.note(client, name, &audited, outcome, no.as_deref())?;
                 let data = tool.op.structured(reply.data);
-                let mut text = data.to_string();
+                let mut text = escape_document(&data.to_string()).into_owned();
                 if tool.op.spec.effect == Effect::Read && text.len() > ANSWER_LEN_MAX {
                     return Ok(failed(&too_long(text.len())));
                 }
@@ -94,7 +97,7 @@ impl Server {
                 Ok(result)
             }
             Err(error) => {
-                self.note(client, name, &arguments, "failed", Some(&error.message))?;
+                self.note(client, name, &audited, "failed", Some(&error.message))?;
                 Ok(failed(&error))
             }
         }
@@ -104,7 +107,7 @@ impl Server {
         &self,
         client: &str,
         tool: &str,
-        arguments: &Map<String, Value>,
+        arguments: &Value,
         outcome: &str,
         why: Option<&str>,
     ) -> Result<(), ErrorData> {
@@ -112,6 +115,20 @@ impl Server {
             ErrorData::internal_error(format!("the audit line cannot be written: {error}"), None)
         })
     }
+}
+
+/// Returns the arguments of a call as the audit log may have them.
+fn redact(name: &str, arguments: &Map<String, Value>) -> Value {
+    match tool(Level::Destructive, name) {
+        Some(tool) => tool.redact(arguments).into(),
+        // Any value may be a secret that was meant for a tool of a similar name.
+        None => arguments.keys().map(|name| (name.clone(), REDACTED)).collect(),
+    }
+}
+
+/// Escapes, truncates and redacts what a protocol error quotes.
+fn clean(error: ErrorData) -> ErrorData {
+    ErrorData { message: message(&error.message).into(), ..error }
 }
 
 fn too_long(len: usize) -> OpError {
@@ -163,8 +180,8 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
         let arguments = request.arguments.unwrap_or_default();
-        let result = self.call(&client(&context), &request.name, arguments).await?;
-        Ok(result.into())
+        let result = self.call(&client(&context), &request.name, arguments).await;
+        result.map(Into::into).map_err(clean)
     }
 
     async fn list_prompts(
@@ -180,7 +197,9 @@ impl ServerHandler for Server {
         request: GetPromptRequestParams,
         _: RequestContext<RoleServer>,
     ) -> Result<GetPromptResponse, ErrorData> {
-        prompts::get(&request.name, &request.arguments.unwrap_or_default()).map(Into::into)
+        prompts::get(&request.name, &request.arguments.unwrap_or_default())
+            .map(Into::into)
+            .map_err(clean)
     }
 
     async fn list_resources(
@@ -206,6 +225,6 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> Result<ReadResourceResponse, ErrorData> {
         let session = self.session(&client(&context));
-        resources::read(session, &request.uri).await.map(Into::into)
+        resources::read(session, &request.uri).await.map(Into::into).map_err(clean)
     }
 }

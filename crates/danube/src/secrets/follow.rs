@@ -9,6 +9,7 @@ use super::{files, now};
 use crate::failure::Failure;
 use crate::signals;
 use danube_core::WallMs;
+use danube_core::text::shell_word;
 use danube_keys::{Certificate, TlsServer};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -63,8 +64,8 @@ impl Follow {
         }
         Some(format!(
             "danube ctl --endpoint https://{address} --ca {} --token-file {} topics list",
-            home.authority().display(),
-            home.token().display()
+            shell_word(&home.authority().to_string_lossy()),
+            shell_word(&home.token().to_string_lossy())
         ))
     }
 

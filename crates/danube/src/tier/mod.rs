@@ -9,6 +9,7 @@ mod ls;
 mod verify;
 
 use crate::failure::Failure;
+use danube_ops::secret::SecretOption;
 use danube_tier::Place;
 
 /// Look at what a store has of a log, without a broker
@@ -37,21 +38,20 @@ struct At {
     #[arg(value_name = "URL")]
     url: String,
     /// How to get in, such as endpoint=http://127.0.0.1:9000
-    #[arg(long = "store-option", value_name = "NAME=VALUE", value_parser = pair)]
-    options: Vec<(String, String)>,
+    #[arg(long = "store-option", value_name = "NAME=VALUE")]
+    options: Vec<SecretOption>,
 }
 
 impl At {
     fn place(self) -> Result<Place, Failure> {
-        let place = Place::parse(&self.url, self.options.into_iter().collect());
-        place.map_err(|error| Failure::usage(error.to_string()))
+        place(&self.url, &self.options)
     }
 }
 
-/// `NAME=VALUE`.
-pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
-    let pair = text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    pair.ok_or_else(|| "it has no `=`; say NAME=VALUE".to_owned())
+/// Returns the store at `url`, with its `--store-option` values.
+pub(crate) fn place(url: &str, options: &[SecretOption]) -> Result<Place, Failure> {
+    let options = SecretOption::expose_all(options)?.into_iter().map(|pair| (pair.key, pair.value));
+    Place::parse(url, options.collect()).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Does what is asked.
