@@ -141,6 +141,8 @@ impl Catalog {
     pub fn log_opened_by(&self, node: NodeId) -> Incarnation {
         match self.brokers.get(&node) {
             Some(broker) if !node.is_alone() => broker.log_opened,
+            // Below level 5 no start was recorded. A topic shows that the first start got that far.
+            _ if node.is_alone() && self.level < 5 && !self.topics.is_empty() => Incarnation(1),
             _ if node.is_alone() => self.log_opened,
             _ => no_start(),
         }

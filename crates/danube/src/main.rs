@@ -29,6 +29,7 @@ mod keep_lines;
 mod log_format;
 mod manual;
 mod mcp;
+mod migrate;
 mod notify;
 mod output;
 mod produce;

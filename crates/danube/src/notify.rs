@@ -14,6 +14,11 @@ pub fn ready() {
     tell("READY=1");
 }
 
+/// Gives a start that is making progress ten more minutes.
+pub fn extend_start_timeout() {
+    tell("EXTEND_TIMEOUT_USEC=600000000");
+}
+
 /// The broker has begun to stop.
 pub fn stopping() {
     tell("STOPPING=1");

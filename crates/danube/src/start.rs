@@ -107,6 +107,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         let options = Options { http: addresses.http, broker: channel, signs_in, access, stopping };
         Console::new(options).router()
     };
+    crate::migrate::run(settings.broker.log_dir()).await?;
     restore(
         &settings.broker,
         arguments.restore_from,

@@ -56,7 +56,7 @@ pub struct Node {
     running: Option<Running>,
     stderr: Arc<Mutex<String>>,
     // Last, so that the process is gone before its directory is.
-    _home: TempDir,
+    _home: Option<TempDir>,
 }
 
 struct Running {
@@ -79,6 +79,15 @@ impl Node {
     pub fn start_under(under: &[&str], flags: &[&str]) -> Node {
         let home = tempfile::tempdir().expect("a temporary directory can be made");
         let data_dir = home.path().join("data");
+        Node::start_at(data_dir, Some(home), under, flags)
+    }
+
+    /// As [`start_under`](Node::start_under), with a data directory that the caller owns.
+    pub fn start_in(data_dir: &Path, under: &[&str], flags: &[&str]) -> Node {
+        Node::start_at(data_dir.to_path_buf(), None, under, flags)
+    }
+
+    fn start_at(data_dir: PathBuf, home: Option<TempDir>, under: &[&str], flags: &[&str]) -> Node {
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let host = own_loopback_address();
         let listen = [format!("{host}:0"), format!("{host}:0")];

@@ -245,7 +245,8 @@ impl Stager<'_> {
     fn write_start_marker(&self) -> Result<(), OpenError> {
         // `danube doctor --accept-lost-log` may have written a marker already.
         let present = Started::read(self.disk, &self.old.dir)?;
-        let last_start = Incarnation(self.old.recovered.incarnation);
+        // Even a log without any file was opened by some start.
+        let last_start = Incarnation(self.old.recovered.incarnation.max(1));
         let started = Started {
             incarnation: present.map_or(last_start, |present| present.incarnation.max(last_start)),
             accepted: present.is_some_and(|present| present.accepted),

@@ -1,0 +1,110 @@
+//! An unpacked archive of `compat/data`, and the comparison with what its release printed.
+
+use crate::harness::{Node, Run, danube};
+use serde_json::Value;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tempfile::TempDir;
+
+/// Fields that depend on the time of asking: a schedule's next firing.
+const CHANGING_FIELDS: [&str; 1] = ["next"];
+
+/// Wrong results that were corrected: where, what the release printed, and the right value.
+const CORRECTED: [(&str, &str, &str); 1] = [
+    // 7d52b48 showed the configured `max_message_size`, and enforced the smaller limit of the wire.
+    ("namespaces policies shop .policies [6] .value", "10485760", "4128768"),
+];
+
+pub struct Archive(TempDir);
+
+impl Archive {
+    pub fn unpack(commit: &str, scenario: &str) -> Archive {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let archive =
+            format!("{}/../../compat/data/{commit}/{scenario}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let tar = Command::new("tar").args(["-xzpf", &archive, "-C"]).arg(dir.path()).status();
+        assert!(tar.expect("tar is installed").success());
+        Archive(dir)
+    }
+
+    /// Returns the absolute path of a file in the archive.
+    pub fn path(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
+    }
+
+    /// Starts a broker on a data directory of the archive, with the archive as its working directory.
+    pub fn start(&self, data_dir: &str, flags: &[&str]) -> Node {
+        let in_archive = ["sh", "-c", r#"cd "$0" && exec "$@""#, &self.path("")];
+        let flags = [&["--config-file", "danube.yml"], flags].concat();
+        Node::start_in(Path::new(&self.path(data_dir)), &in_archive, &flags)
+    }
+
+    /// Repeats every recorded command, and asserts that it still prints all that the release printed.
+    #[track_caller]
+    pub fn assert_unchanged(&self, node: &Node, access: &[&str]) {
+        let files = fs::read_dir(self.path("observed")).expect("the archive has observations");
+        let files = files.map(|entry| entry.expect("a directory entry").path());
+        let commands: Vec<PathBuf> =
+            files.filter(|path| path.extension().is_some_and(|end| end == "args")).collect();
+        assert!(!commands.is_empty());
+        for path in commands {
+            let command = fs::read_to_string(&path).expect("a command");
+            let recorded = fs::read(path.with_extension("json")).expect("its output");
+            let recorded: Value = serde_json::from_slice(&recorded).expect("JSON");
+            let printed = json(&ctl(node, access, &format!("{command} -o json")));
+            assert_contains(&printed, &recorded, command.trim());
+        }
+    }
+}
+
+/// Runs `danube ctl` with arguments that contain no spaces.
+pub fn ctl(node: &Node, access: &[&str], command: &str) -> Run {
+    let words: Vec<&str> = command.split_whitespace().collect();
+    danube(&[&["ctl", "--endpoint", &node.addresses().admin], access, &words].concat())
+}
+
+/// Asserts that the command succeeded, and parses its output.
+#[track_caller]
+pub fn json(run: &Run) -> Value {
+    assert_eq!(run.code, 0, "{run:?}");
+    serde_json::from_str(&run.stdout).expect("JSON")
+}
+
+/// Receives and acknowledges `count` messages, and returns their payloads.
+#[track_caller]
+pub fn consume(node: &Node, topic: &str, subscription: &str, count: usize) -> Vec<String> {
+    let url = &node.addresses().broker;
+    let command =
+        format!("consume -s {url} -t {topic} -m {subscription} --count {count} --timeout 60");
+    let run = danube(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(run.code, 0, "{run:?}");
+    let payloads = run.stdout.lines().filter_map(|line| line.split_once("payload="));
+    payloads.map(|(_, payload)| payload.to_owned()).collect()
+}
+
+/// Objects may have gained fields. Everything else must be equal.
+#[track_caller]
+fn assert_contains(printed: &Value, recorded: &Value, at: &str) {
+    match (printed, recorded) {
+        (Value::Object(printed), Value::Object(recorded)) => {
+            for (name, value) in
+                recorded.iter().filter(|(name, _)| !CHANGING_FIELDS.contains(&&***name))
+            {
+                let found =
+                    printed.get(name).unwrap_or_else(|| panic!("{at}: `{name}` is missing"));
+                assert_contains(found, value, &format!("{at} .{name}"));
+            }
+        }
+        (Value::Array(printed), Value::Array(recorded)) => {
+            assert_eq!(printed.len(), recorded.len(), "{at}");
+            for (index, (found, value)) in printed.iter().zip(recorded).enumerate() {
+                assert_contains(found, value, &format!("{at} [{index}]"));
+            }
+        }
+        _ => match CORRECTED.iter().find(|(place, wrong, _)| *place == at && recorded == wrong) {
+            Some((_, _, right)) => assert_eq!(printed, right, "{at}"),
+            None => assert_eq!(printed, recorded, "{at}"),
+        },
+    }
+}

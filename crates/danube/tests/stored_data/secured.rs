@@ -1,0 +1,28 @@
+//! A broker with TLS and tokens: its authority, secret, roles, bindings, revocations and audit log.
+
+use crate::archive::{Archive, ctl};
+use std::fs;
+
+#[test]
+fn the_data_of_5f07a24_opens() {
+    let archive = Archive::unpack("5f07a24", "secured");
+    let authority = archive.path("data/tls/ca.pem");
+    let secret = fs::read(archive.path("data/tls/jwt.secret")).expect("the secret");
+    let node = archive.start("data", &["--auth-mode", "auto-tls"]);
+    assert!(fs::read(archive.path("data/tls/jwt.secret")).expect("the secret") == secret);
+
+    let token = archive.path("data/tls/bootstrap_admin.token");
+    let admin = ["--ca", &authority, "--token-file", &token];
+    archive.assert_unchanged(&node, &admin);
+    let audit = ctl(&node, &admin, "security audit verify");
+    assert_eq!(audit.code, 0, "{audit:?}");
+    assert!(ctl(&node, &admin, "security audit tail -n 100").stdout.contains("helpdesk"));
+
+    let run_as = |subject: &str, command: &str| {
+        let token = archive.path(&format!("{subject}.token"));
+        ctl(&node, &["--ca", &authority, "--token-file", &token], command)
+    };
+    assert!(run_as("helpdesk", "topics peek /shop/orders").stdout.contains("order 0"));
+    assert_ne!(run_as("helpdesk", "topics publish /shop/orders -m x").code, 0);
+    assert!(run_as("former", "topics peek /shop/orders").stderr.contains("revoked"));
+}
