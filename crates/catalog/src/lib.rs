@@ -17,12 +17,15 @@ pub mod change;
 pub mod manifest;
 pub mod security;
 pub mod settings;
+pub mod time_limits;
 
 mod applied;
 mod broker;
+mod ceilings;
 mod diagnosis;
 mod document;
 mod failover;
+mod index;
 mod load_manager;
 mod namespace;
 mod overrides;
@@ -30,6 +33,7 @@ mod schedule;
 mod snapshot;
 mod storage;
 mod subject;
+mod subject_uses;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -66,6 +70,7 @@ pub use write_buffer::{OnWaitTimeout, WriteBuffer};
 
 use crate::change::{Command, LEVEL, Outcome, TopicRef};
 use applied::Applied;
+use ceilings::RetainedLimits;
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Incarnation, NodeId, SchemaId, TopicId, WallMs};
 use danube_core::name::{NamespaceName, TopicName};
@@ -75,6 +80,7 @@ use security::Security;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
+use subject_uses::SubjectUses;
 use touched::Touched;
 
 /// A persistent map: a clone shares everything until one of the two changes.
@@ -124,6 +130,8 @@ pub struct Catalog {
     subjects: Map<SubjectName, Subject>,
     /// Follows from `subjects`.
     schema_names: Map<SchemaId, SubjectName>,
+    /// Follows from `topics` and `subjects`.
+    subject_uses: SubjectUses,
     /// Bytes of all definitions; follows from `subjects`.
     definitions_len: u64,
     /// How often anything changed that a broker validates by.
@@ -135,6 +143,7 @@ pub struct Catalog {
     brokers: Map<NodeId, Broker>,
     load_manager: Arc<LoadManager>,
     wal: Wal,
+    retained_limits: RetainedLimits,
     /// How many topics each broker owns; follows from `topics`.
     owned: Map<NodeId, u64>,
     touched: Touched,
@@ -163,6 +172,7 @@ impl Default for Catalog {
             next_schema: SchemaId(1),
             subjects: Map::new_sync(),
             schema_names: Map::new_sync(),
+            subject_uses: SubjectUses::default(),
             definitions_len: 0,
             schema_changes: 0,
             applied: Applied::default(),
@@ -171,6 +181,7 @@ impl Default for Catalog {
             brokers: Map::new_sync(),
             load_manager: Arc::default(),
             wal: Wal::default(),
+            retained_limits: Map::new_sync(),
             owned: Map::new_sync(),
             touched: Touched::default(),
         }
@@ -204,13 +215,18 @@ impl Catalog {
         self.level
     }
 
+    /// Returns whether commands of format `level` may be proposed.
+    pub fn accepts_level(&self, level: u32) -> bool {
+        self.brokers.is_empty() || level <= self.level
+    }
+
     /// Whether `command` may be proposed. A broker stops at a command that it cannot read, so a cluster stays at its level
     /// until somebody [raises it](change::FinalizeUpgrade); until then each broker can go back to the version before.
     ///
     /// # Errors
     /// `Precondition`, with what to do.
     pub fn check_level(&self, command: &Command) -> Result<(), Fault> {
-        if self.brokers.is_empty() || command.level <= self.level {
+        if self.accepts_level(command.level) {
             return Ok(());
         }
         Err(Fault::precondition(format!(
@@ -415,10 +431,7 @@ impl Catalog {
 
     /// The topics and topic partitions whose messages belong to `subject`, by name.
     pub fn topics_of_subject(&self, subject: &str) -> impl Iterator<Item = &TopicName> {
-        let of = self
-            .topics()
-            .filter(move |(_, topic)| topic.schema_subject.as_deref() == Some(subject));
-        of.map(|(name, _)| name)
+        self.subject_uses.topics(subject)
     }
 
     /// Topics whose name begins with `prefix`, seeking to `prefix` + `seek`.
@@ -440,7 +453,8 @@ impl Catalog {
 /// What the changes are made of.
 impl Catalog {
     pub(crate) fn insert_namespace(&mut self, name: NamespaceName, namespace: Namespace) {
-        self.namespaces.insert_mut(name, namespace);
+        self.namespaces.insert_mut(name.clone(), namespace);
+        self.restore_namespace_limits(&name);
     }
 
     pub(crate) fn namespace_mut(&mut self, name: &NamespaceName) -> Option<&mut Namespace> {
@@ -488,6 +502,7 @@ impl Catalog {
             // A topic of which nothing is known but that it is reliable promises what it always did.
             settings.ship(storage.level());
         }
+        self.subject_uses.set_topic(name, None, topic.schema_subject.as_deref());
         self.topics.insert_mut(name.clone(), topic);
         self.names.insert_mut(id, name.clone());
         self.touched.add(id);
@@ -496,7 +511,8 @@ impl Catalog {
 
     /// Removes a topic, and the base record of that name; `None` when there was no such topic.
     pub(crate) fn remove_topic(&mut self, name: &TopicName) -> Option<TopicRef> {
-        let Topic { id, owner, .. } = *self.topics.get(name)?;
+        let Topic { id, owner, ref schema_subject, .. } = *self.topics.get(name)?;
+        self.subject_uses.set_topic(name, schema_subject.as_deref(), None);
         self.count_owned(owner, -1);
         self.topics.remove_mut(name);
         self.names.remove_mut(&id);

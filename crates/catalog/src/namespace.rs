@@ -2,7 +2,8 @@
 //!
 //! Which limit holds for a topic is decided in [`crate::settings`], who enforces it is the broker.
 
-use crate::settings::{Limit, Limits};
+use crate::settings::authority::ScopedLimit;
+use crate::settings::{Limit, Limits, ScopedLimits};
 use danube_core::ids::WallMs;
 use serde::{Deserialize, Serialize};
 
@@ -14,12 +15,31 @@ pub struct Namespace {
     pub created_at: WallMs,
     /// The limits that it sets for its topics.
     pub policies: Limits,
+    /// Which of them its own administrators have set. Level 16.
+    #[serde(default, skip_serializing_if = "ScopedLimits::is_empty")]
+    pub limits_by_scope: ScopedLimits,
 }
 
 impl Namespace {
     /// A namespace that sets no limits.
     pub fn new(created_at: WallMs) -> Namespace {
-        Namespace { created_at, policies: Limits::default() }
+        Namespace {
+            created_at,
+            policies: Limits::default(),
+            limits_by_scope: ScopedLimits::default(),
+        }
+    }
+
+    pub(crate) fn scoped_limit(&self, limit: Limit) -> ScopedLimit {
+        self.limits_by_scope.get(&self.policies, limit)
+    }
+
+    pub(crate) fn update_limit(
+        &mut self,
+        limit: Limit,
+        change: impl FnOnce(ScopedLimit) -> ScopedLimit,
+    ) {
+        self.limits_by_scope.update(&mut self.policies, limit, change);
     }
 }
 

@@ -3,7 +3,9 @@
 //! Law: what is not set here is left to the intent, the namespace and the broker, in that order.
 
 use crate::schedule::{SCHEDULES_MAX, Schedule};
-use crate::settings::{LIMITS, Limit, Limits};
+use crate::security::Creator;
+use crate::settings::authority::ScopedLimit;
+use crate::settings::{Authority, LIMITS, Limit, Limits, ScopedLimits};
 use danube_core::fault::Fault;
 use danube_core::intent::{Persistence, WalSyncMode};
 use danube_core::name::TopicName;
@@ -38,6 +40,9 @@ pub struct TopicOverrides {
     /// Its limits.
     #[serde(default, skip_serializing_if = "Limits::is_empty")]
     pub limits: Limits,
+    /// Which of them administrators of its namespace or of itself have set. Level 16.
+    #[serde(default, skip_serializing_if = "ScopedLimits::is_empty")]
+    pub limits_by_scope: ScopedLimits,
     /// For people and programs; the broker does not read them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -47,6 +52,9 @@ pub struct TopicOverrides {
     /// What the broker publishes to it, by name. Level 13.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schedules: BTreeMap<String, Schedule>,
+    /// Who set each schedule, where the broker authenticated the request. Level 16.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedule_creators: BTreeMap<String, Creator>,
 }
 
 impl TopicOverrides {
@@ -69,8 +77,20 @@ impl TopicOverrides {
         !self.queue.is_empty() || !self.schedules.is_empty()
     }
 
-    /// Takes over everything that `set` sets.
-    pub fn merge(&mut self, set: &TopicOverrides) {
+    pub(crate) fn scoped_limit(&self, limit: Limit) -> ScopedLimit {
+        self.limits_by_scope.get(&self.limits, limit)
+    }
+
+    pub(crate) fn update_limit(
+        &mut self,
+        limit: Limit,
+        change: impl FnOnce(ScopedLimit) -> ScopedLimit,
+    ) {
+        self.limits_by_scope.update(&mut self.limits, limit, change);
+    }
+
+    /// Takes over everything that `set` sets, with its limits as set by `authority`.
+    pub fn merge(&mut self, set: &TopicOverrides, authority: Authority) {
         self.wal_sync_mode = set.wal_sync_mode.or(self.wal_sync_mode);
         self.persistence = set.persistence.or(self.persistence);
         self.retention_time_ms = set.retention_time_ms.or(self.retention_time_ms);
@@ -79,31 +99,37 @@ impl TopicOverrides {
             self.dead_letter_topic.clone_from(&set.dead_letter_topic);
         }
         for (limit, value) in set.limits.iter() {
-            self.limits.set(limit, Some(value));
+            self.update_limit(limit, |scoped| scoped.with(authority, Some(value)));
         }
         self.labels.extend(set.labels.clone());
         self.queue.extend(set.queue.clone());
         self.schedules.extend(set.schedules.clone());
+        self.schedule_creators.retain(|name, _| !set.schedules.contains_key(name));
+        self.schedule_creators.extend(set.schedule_creators.clone());
     }
 
     /// Leaves a setting to the layers below: `wal_sync_mode`, `persistence`, `retention_time_ms`,
     /// `retention_bytes`, `dead_letter_topic`, a limit, `labels.<key>`, `queue.<setting>` or `schedules.<name>`.
+    /// Of a limit, what an authority wider than `authority` has set remains.
     ///
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid), listing the names.
-    pub fn clear(&mut self, name: &str) -> Result<(), Fault> {
+    pub fn clear(&mut self, name: &str, authority: Authority) -> Result<(), Fault> {
         match name.split_once('.') {
             Some(("labels", label)) => drop(self.labels.remove(label)),
-            Some(("schedules", schedule)) => drop(self.schedules.remove(schedule)),
+            Some(("schedules", schedule)) => {
+                self.schedules.remove(schedule);
+                self.schedule_creators.remove(schedule);
+            }
             Some(("queue", setting)) if QUEUE_SETTINGS.iter().any(|known| known.0 == setting) => {
                 drop(self.queue.remove(setting))
             }
-            _ => return self.clear_single(name),
+            _ => return self.clear_single(name, authority),
         }
         Ok(())
     }
 
-    fn clear_single(&mut self, name: &str) -> Result<(), Fault> {
+    fn clear_single(&mut self, name: &str, authority: Authority) -> Result<(), Fault> {
         match name.to_ascii_lowercase().replace('-', "_").as_str() {
             "wal_sync_mode" => self.wal_sync_mode = None,
             "persistence" => self.persistence = None,
@@ -111,7 +137,7 @@ impl TopicOverrides {
             "retention_bytes" => self.retention_bytes = None,
             "dead_letter_topic" => self.dead_letter_topic = None,
             other => match Limit::parse(other) {
-                Ok(limit) => self.limits.set(limit, None),
+                Ok(limit) => self.update_limit(limit, |scoped| scoped.above(authority)),
                 Err(_) => {
                     return Err(Fault::invalid(format!(
                         "unknown setting `{}`; known are wal_sync_mode, persistence, \

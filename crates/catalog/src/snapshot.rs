@@ -7,7 +7,9 @@
 //! error that says why, never a catalog that is half of one.
 
 use super::applied::Applied;
+use super::ceilings::RetainedLimits;
 use super::namespace::limits_before_level_4;
+use super::subject_uses::SubjectUses;
 use super::touched::Touched;
 use super::{
     Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Topic, Wal,
@@ -76,6 +78,9 @@ struct Snapshot {
     load_manager: LoadManager,
     #[serde(default, skip_serializing_if = "Wal::is_default")]
     wal: Wal,
+    // And for level 16.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    retained_limits: RetainedLimits,
 }
 
 /// The namespaces with `policies` instead of their own.
@@ -157,6 +162,7 @@ impl Catalog {
             brokers: self.brokers.clone(),
             load_manager: self.load_manager().clone(),
             wal: self.wal,
+            retained_limits: self.retained_limits.clone(),
         };
         if self.level >= PACKED_LEVEL && self.topics.size() >= PACKED_TOPICS {
             return pack(&snapshot).expect("plain data is written to memory");
@@ -210,6 +216,7 @@ impl Catalog {
             definitions_len = definitions_len.saturating_add(lens.sum());
         }
         Ok(Catalog {
+            subject_uses: SubjectUses::build(read.topics.iter(), read.subjects.iter()),
             level: read.level,
             next_topic: read.next_topic,
             incarnation: read.incarnation,
@@ -236,6 +243,7 @@ impl Catalog {
             brokers: read.brokers,
             load_manager: read.load_manager.into(),
             wal: read.wal,
+            retained_limits: read.retained_limits,
             owned: owned.into_iter().collect(),
         })
     }

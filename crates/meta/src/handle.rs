@@ -150,7 +150,7 @@ impl Meta {
     /// happen); [`Unsupported`](danube_core::FaultKind::Unsupported) or
     /// [`Internal`](danube_core::FaultKind::Internal) when the catalog has stopped for good.
     pub async fn propose(&self, change: impl Into<Change>, at: WallMs) -> Result<Outcome, Fault> {
-        self.order(Command::new(change.into(), at)).await
+        self.propose_command(Command::new(change.into(), at)).await
     }
 
     /// The same, asked for by `by`, which the catalog's trail is to have.
@@ -163,11 +163,17 @@ impl Meta {
         at: WallMs,
         by: String,
     ) -> Result<Outcome, Fault> {
-        self.order(Command::new(change.into(), at).by(by)).await
+        self.propose_command(Command::new(change.into(), at).by(by)).await
     }
 
-    async fn order(&self, command: Command) -> Result<Outcome, Fault> {
+    /// Proposes a command that the caller has built. Every proposal passes here, and is held against
+    /// the [admission rules](Catalog::admit) first.
+    ///
+    /// # Errors
+    /// As [`Meta::propose`].
+    pub async fn propose_command(&self, command: Command) -> Result<Outcome, Fault> {
         self.view().check_level(&command)?;
+        self.view().admit(&command.change)?;
         let command = command.from_node(self.node()).encode();
         let (reply, answer) = oneshot::channel();
         let asking = async {

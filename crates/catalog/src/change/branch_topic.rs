@@ -96,6 +96,7 @@ impl BranchTopic {
                 made.overrides = topic.overrides.clone();
                 // A branch is for what was; nothing is to run twice because of it.
                 made.overrides.schedules.clear();
+                made.overrides.schedule_creators.clear();
                 // What is shared was for others: nobody is to do their work again unless he asks for it.
                 made.unheard_from = *end;
                 made.branch_of = Some(Branch { source: from.clone(), id: topic.id, end: *end });

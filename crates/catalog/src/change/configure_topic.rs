@@ -73,9 +73,9 @@ impl ConfigureTopic {
                      a wal_sync_mode nor persistence nor retention, and no queue or schedules"
                 )));
             }
-            topic.overrides.merge(&self.set);
+            topic.overrides.merge(&self.set, stamp.authority);
             for name in &self.clear {
-                topic.overrides.clear(name)?;
+                topic.overrides.clear(name, stamp.authority)?;
             }
             topic.overrides.check()?;
             topics.push(TopicRef { id: topic.id, name });

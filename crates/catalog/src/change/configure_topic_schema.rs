@@ -80,9 +80,12 @@ pub(super) fn set(
     let mut changed = false;
     for name in topics {
         let topic = catalog.topic_mut(&name).expect("the catalog listed it");
+        let (id, old) = (topic.id, topic.schema_subject.clone());
         let next = to(topic.schema_config());
+        let new = next.subject.clone();
         changed |= topic.set_schema_config(next, stamp.at, by);
-        touched.push(TopicRef { name, id: topic.id });
+        catalog.subject_uses.set_topic(&name, old.as_deref(), new.as_deref());
+        touched.push(TopicRef { name, id });
     }
     if changed {
         catalog.schema_changed();

@@ -248,7 +248,7 @@ impl CreateTopic {
 
     /// What the topic is made with. Where its first use makes it, a partition is what the others are,
     /// a dead-letter topic what its source wants, and else the most specific template decides.
-    fn origin(&self, catalog: &Catalog) -> Origin {
+    pub(super) fn origin(&self, catalog: &Catalog) -> Origin {
         let asked = Origin {
             delivery: self.delivery,
             settings: self.intent.map(|intent| intent.expand(&self.name)),
@@ -277,12 +277,12 @@ impl CreateTopic {
 
 /// What a topic is made with.
 #[derive(Clone)]
-struct Origin {
+pub(super) struct Origin {
     delivery: Delivery,
-    settings: Option<StreamSettings>,
+    pub(super) settings: Option<StreamSettings>,
     /// Subject and validation, and who says so.
     schema: Option<(SchemaConfig, String)>,
-    overrides: TopicOverrides,
+    pub(super) overrides: TopicOverrides,
     template: Option<TopicPattern>,
 }
 

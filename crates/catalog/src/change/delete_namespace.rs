@@ -32,7 +32,7 @@ pub struct DeleteNamespace {
 }
 
 impl DeleteNamespace {
-    pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
+    pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let name = &self.name;
         if BUILT_IN_NAMESPACES.contains(&name.as_str()) {
             return Err(Fault::precondition(format!(
@@ -52,6 +52,7 @@ impl DeleteNamespace {
                 some.join(", ")
             )));
         }
+        catalog.retain_namespace_limits(name, stamp.authority);
         if !catalog.remove_namespace(name) {
             return Err(Fault::not_found(format!("namespace `{name}` does not exist")));
         }

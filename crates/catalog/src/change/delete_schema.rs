@@ -62,17 +62,20 @@ impl DeleteSchema {
         }
         self.check_not_referred_to(catalog, &doomed)?;
         let subject = catalog.subject_mut(name.as_str()).expect("it was found");
-        let mut removed_len = 0;
+        let mut removed = Vec::with_capacity(doomed.len());
         for version in &doomed {
             let Some(found) = subject.versions.get(version) else { continue };
-            removed_len += found.definition.len();
+            removed.push((*version, found.clone()));
             let fingerprint = found.fingerprint.as_ref().into();
             subject.versions.remove_mut(version);
             let event = SubjectEvent::Deleted { version: *version, fingerprint };
             subject.remember(stamp.at, &self.by, event);
         }
         subject.revision += 1;
-        catalog.remove_definition(removed_len);
+        for (number, version) in &removed {
+            catalog.remove_definition(version.definition.len());
+            catalog.subject_uses.remove_version(name, *number, version);
+        }
         catalog.schema_changed();
         Ok(Outcome::SchemaDeleted { versions: doomed })
     }
@@ -97,15 +100,12 @@ impl DeleteSchema {
 
     fn check_not_referred_to(&self, catalog: &Catalog, doomed: &[u32]) -> Result<(), Fault> {
         let name = &self.subject;
-        let mut users = Vec::new();
-        for (other, subject) in catalog.subjects() {
-            for (number, version) in subject.versions.iter() {
-                let to = version.references.get(name);
-                if other != name && to.is_some_and(|to| doomed.contains(to)) {
-                    users.push(format!("version {number} of `{other}`"));
-                }
-            }
-        }
+        let users: Vec<String> = catalog
+            .subject_uses
+            .references(name)
+            .filter(|((other, _), pinned)| other != name && doomed.contains(pinned))
+            .map(|((other, number), _)| format!("version {number} of `{other}`"))
+            .collect();
         match users.is_empty() {
             true => Ok(()),
             false => Err(Fault::precondition(format!(

@@ -37,7 +37,7 @@ pub struct DeleteTopic {
 }
 
 impl DeleteTopic {
-    pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
+    pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let name = &self.name;
         let partitions = catalog.partitions(name);
         if partitions.is_empty() {
@@ -51,6 +51,7 @@ impl DeleteTopic {
                  delete `{base}` with all of them"
             )));
         }
+        partitions.iter().for_each(|name| catalog.retain_topic_limits(name, stamp.authority));
         catalog.remove_partition_count(name);
         let deleted = partitions.iter().filter_map(|name| catalog.remove_topic(name)).collect();
         Ok(Outcome::TopicDeleted { deleted })

@@ -11,6 +11,7 @@
 
 mod accept_log;
 mod add_partitions;
+mod admission;
 mod adopt_schema_subject;
 mod apply_steps;
 mod assign_topic;
@@ -111,6 +112,8 @@ pub use start_incarnation::StartIncarnation;
 pub use take_over::{CopiedTopic, TakeOver};
 pub use use_tasks::{TASKS_LEVEL, UseTasks};
 
+use crate::security::Creator;
+use crate::settings::Authority;
 use crate::{AUDIT_TOPIC, Catalog, ObjectKey, Promise, too_new};
 use danube_core::fault::Fault;
 use danube_core::ids::{
@@ -122,7 +125,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The highest format level that this version can apply.
-pub const LEVEL: u32 = 15;
+pub const LEVEL: u32 = 16;
+/// The format level that records who set a limit and who created a schedule.
+pub const ATTRIBUTION_LEVEL: u32 = 16;
 
 /// What the proposer stamped on a command, so that nobody reads a clock while applying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,12 +138,15 @@ pub struct Stamp {
     /// By which broker. Topics that the change makes are its own. Level 5, but for a broker alone.
     #[serde(default = "NodeId::alone", skip_serializing_if = "NodeId::is_alone")]
     pub node: NodeId,
+    /// The scope of the requester's rights. Level 16, unless it is the cluster.
+    #[serde(default, skip_serializing_if = "Authority::is_cluster")]
+    pub authority: Authority,
 }
 
 impl Stamp {
     /// Of a broker that is alone, at `at`.
     pub fn at(at: WallMs) -> Stamp {
-        Stamp { at, node: NodeId::ALONE }
+        Stamp { at, node: NodeId::ALONE, authority: Authority::Cluster }
     }
 }
 
@@ -174,6 +182,14 @@ impl Command {
     #[must_use]
     pub fn by(self, by: impl Into<String>) -> Command {
         Command { level: self.level.max(4), by: Some(by.into()), ..self }
+    }
+
+    /// The same, requested with `authority`.
+    #[must_use]
+    pub fn with_authority(self, authority: Authority) -> Command {
+        let level =
+            if authority.is_cluster() { self.level } else { self.level.max(ATTRIBUTION_LEVEL) };
+        Command { level, stamp: Stamp { authority, ..self.stamp }, ..self }
     }
 
     /// The stored form.
@@ -314,6 +330,21 @@ impl Change {
         if self.brings_longer_name() { self.own_level().max(6) } else { self.own_level() }
     }
 
+    /// Records `creator` for each schedule that this change sets.
+    pub fn set_schedule_creator(&mut self, creator: &Creator) {
+        match self {
+            Change::ConfigureTopic(ConfigureTopic { set, .. }) => {
+                let names = set.schedules.keys();
+                set.schedule_creators = names.map(|name| (name.clone(), creator.clone())).collect();
+            }
+            Change::ApplySteps(apply) => {
+                let changes = apply.steps.iter_mut().flat_map(|step| &mut step.changes);
+                changes.for_each(|change| change.set_schedule_creator(creator));
+            }
+            _ => {}
+        }
+    }
+
     /// Whether it brings a name that has dots, or more than two parts; brokers below level 6 cannot read
     /// it. Changes that only speak of such a topic come after the one that brought it.
     fn brings_longer_name(&self) -> bool {
@@ -353,6 +384,9 @@ impl Change {
             | Change::ConfigureTopicSchema(_)
             | Change::SetValidationPolicy(_)
             | Change::AdoptSchemaSubject(_) => 3,
+            Change::ConfigureTopic(change) if !change.set.schedule_creators.is_empty() => {
+                ATTRIBUTION_LEVEL
+            }
             Change::ConfigureTopic(change) if change.is_of_tasks() => TASKS_LEVEL,
             Change::SetTemplate(change) if change.template.overrides.has_tasks() => TASKS_LEVEL,
             Change::ConfigureTopic(change) if change.set.persistence.is_some() => {
@@ -520,6 +554,13 @@ impl Change {
     /// Makes the change in `catalog`, which may be left half changed when it is refused; the
     /// caller then throws it away.
     pub(crate) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
+        let first_new_topic = catalog.next_topic();
+        let outcome = self.dispatch(catalog, stamp)?;
+        catalog.limit_new_topics(first_new_topic, stamp);
+        Ok(outcome)
+    }
+
+    fn dispatch(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         match self {
             Change::CreateNamespace(change) => change.apply(catalog, stamp),
             Change::DeleteNamespace(change) => change.apply(catalog, stamp),

@@ -118,7 +118,8 @@ impl RegisterSchema {
         subject.next_version = version.checked_add(1).ok_or_else(|| {
             Fault::exhausted(format!("all versions of schema subject `{name}` have been used"))
         })?;
-        subject.versions.insert_mut(version, self.version(stamp));
+        let registered = self.version(stamp);
+        subject.versions.insert_mut(version, registered.clone());
         subject.revision += 1;
         let event = SubjectEvent::Registered {
             version,
@@ -127,6 +128,7 @@ impl RegisterSchema {
         };
         subject.remember(stamp.at, &self.by, event);
         let id = subject.id;
+        catalog.subject_uses.add_version(name, version, &registered);
         catalog.schema_changed();
         Ok(Outcome::SchemaRegistered { id, version, is_new: true })
     }

@@ -39,17 +39,17 @@ pub struct SetNamespacePolicies {
 }
 
 impl SetNamespacePolicies {
-    pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
+    pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         self.set.check()?;
         let name = &self.namespace;
         let namespace = catalog
             .namespace_mut(name)
             .ok_or_else(|| Fault::not_found(format!("namespace `{name}` does not exist")))?;
         for (limit, value) in self.set.iter() {
-            namespace.policies.set(limit, Some(value));
+            namespace.update_limit(limit, |scoped| scoped.with(stamp.authority, Some(value)));
         }
         for limit in &self.clear {
-            namespace.policies.set(*limit, None);
+            namespace.update_limit(*limit, |scoped| scoped.above(stamp.authority));
         }
         Ok(Outcome::NamespacePoliciesSet)
     }

@@ -21,7 +21,7 @@ mod read;
 mod tests;
 
 pub use danube_core::quantity::{duration_ms, lifetime_s, size};
-pub use declare::{Declared, Manifest, SchemaSource};
+pub use declare::{Declared, MANIFEST_LEN_MAX, Manifest, PROBLEMS_MAX, SchemaSource};
 pub use drift::{Drift, Drifted, drift};
 pub use export::export;
 pub use json_schema::json_schema;

@@ -6,6 +6,7 @@
 
 mod namespace;
 mod planner;
+mod reclaim;
 mod schema;
 mod security;
 mod subscription;
@@ -133,10 +134,9 @@ impl Options {
                 OBJECT_KINDS.join(", ")
             )));
         }
-        let is_declared = |name: &&TopicName| {
-            let key = ObjectKey::Topic((*name).clone());
-            manifest.objects.iter().any(|declared| declared.key == key)
-        };
+        let declared: BTreeSet<&ObjectKey> =
+            manifest.objects.iter().map(|found| &found.key).collect();
+        let is_declared = |name: &TopicName| declared.contains(&ObjectKey::Topic(name.clone()));
         match self.replace.iter().find(|name| !is_declared(name)) {
             Some(name) => Err(Fault::invalid(format!(
                 "topic `{name}` is to be replaced and is not in the manifest; declare it there"
@@ -168,13 +168,14 @@ impl Plan {
         self.items.iter().any(|item| matches!(item.action, Action::Conflict | Action::Blocked))
     }
 
-    /// Whether `object` belongs to a topic that is made anew.
-    pub fn replaces(&self, object: &ObjectKey) -> bool {
-        let ObjectKey::Subscription(name, _) = object else { return false };
-        let is_new = |item: &Item| {
-            item.action == Action::Replace && item.object == ObjectKey::Topic(name.clone())
-        };
-        self.items.iter().any(is_new)
+    /// Returns the topics that are deleted and created again.
+    pub fn replaced(&self) -> BTreeSet<&TopicName> {
+        let replaced = self.items.iter().filter(|item| item.action == Action::Replace);
+        let topics = replaced.filter_map(|item| match &item.object {
+            ObjectKey::Topic(name) => Some(name),
+            _ => None,
+        });
+        topics.collect()
     }
 
     /// Whether it changes anything that a person would notice.
@@ -243,10 +244,11 @@ pub fn plan(
     let mut items: Vec<Item> =
         manifest.objects.iter().map(|declared| planner.declared(declared, ask)).collect();
     if options.update_subscriptions {
+        let declared = manifest.objects.iter().map(|declared| (&declared.key, declared)).collect();
         let inherited: Vec<Item> = items
             .iter()
             .filter_map(Item::topic_with_new_intent)
-            .flat_map(|name| planner.inherit(catalog, manifest, name))
+            .flat_map(|name| planner.inherit(catalog, &declared, name))
             .collect();
         items.extend(inherited);
     }

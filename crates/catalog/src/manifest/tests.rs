@@ -1,5 +1,6 @@
 //! The rules of apply, without a broker: a manifest and a catalog in, a plan out.
 
+mod bounds;
 mod security;
 mod write_buffer;
 
@@ -415,7 +416,7 @@ fn a_topic_is_replaced_only_when_it_is_named_and_with_what_is_in_it_only_by_forc
           type: - -> "shared"
     "#]]
     .assert_eq(&shown(&plan));
-    assert!(plan.replaces(&plan.items[1].object), "so it starts where the new topic does");
+    assert_eq!(plan.replaced().len(), 1, "so its subscription starts where the new topic does");
     carry_out(&mut catalog, &plan);
     assert_ne!(catalog.topic(&topic("/default/t")).expect("made anew").id, old);
     // What can become what is declared is changed, never replaced.

@@ -7,16 +7,22 @@
 //! Law: what no binding allows is denied, and no change takes away the last administrator.
 
 mod binding;
+mod changes;
+mod creator;
 mod permissions;
 mod role;
 #[cfg(test)]
 mod tests;
+mod visibility;
 
 pub use binding::{Binding, BindingKey, Place, Principal, PrincipalKind, Scope, Target};
+pub use changes::Requirement;
+pub use creator::Creator;
 pub use permissions::Permissions;
 pub use role::{BUILT_IN_ROLES, Role};
 
 use crate::access::Permission;
+use crate::index::Index;
 use crate::{Catalog, Map};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
@@ -31,13 +37,6 @@ pub const BINDINGS_MAX: usize = 10_000;
 pub const BINDING_ROLES_MAX: usize = 32;
 /// Subjects whose tokens are refused.
 pub const REVOKED_MAX: usize = 10_000;
-
-/// What a binding comes to, so that nobody has to look up its roles for each call.
-#[derive(Debug, Clone, PartialEq)]
-struct Grant {
-    scope: Scope,
-    permissions: Permissions,
-}
 
 /// What somebody wants to do. Who may do something with a topic may do it with its dead letters, but for
 /// making some up.
@@ -60,12 +59,8 @@ impl<'a> Wish<'a> {
     }
 
     fn is_met_by(&self, scope: &Scope, permissions: Permissions) -> bool {
-        // Schemas belong to no namespace, and whoever reads messages needs theirs.
-        let is_anywhere =
-            matches!(self.target, Target::Subject(_)) && self.permission == Permission::Lookup;
         permissions.has(self.permission)
-            && (is_anywhere
-                || scope.covers(self.target)
+            && (scope.covers(self.target)
                 || self.source.as_ref().is_some_and(|source| scope.covers(Target::Topic(source))))
     }
 }
@@ -79,8 +74,13 @@ pub(crate) struct Security {
     revoked: Map<PrincipalName, WallMs>,
     /// How often any of this changed.
     changes: u64,
-    /// Follows from `roles` and `bindings`.
-    grants: Map<Principal, Vec<Grant>>,
+    /// What each binding allows, by principal. This and the next two are derived from `roles` and
+    /// `bindings`, and are updated one binding at a time.
+    grants: Index<Principal, BindingKey, Permissions>,
+    /// The bindings that give each role.
+    role_uses: Index<RoleName, BindingKey>,
+    /// The bindings that give `ManageCluster` on the cluster, and to whom.
+    administrators: Map<BindingKey, PrincipalName>,
 }
 
 /// How it is kept.
@@ -99,9 +99,8 @@ struct Stored {
 impl From<Stored> for Security {
     fn from(stored: Stored) -> Security {
         let Stored { roles, bindings, revoked, changes } = stored;
-        let bindings = bindings.into_iter().map(|binding| (binding.key(), binding)).collect();
-        let mut security = Security { roles, bindings, revoked, changes, grants: Map::new_sync() };
-        security.grant_anew();
+        let mut security = Security { roles, revoked, changes, ..Security::default() };
+        bindings.iter().for_each(|binding| security.insert_binding(binding));
         security
     }
 }
@@ -128,34 +127,43 @@ impl Security {
         of_roles.fold(Permissions::default(), Permissions::or)
     }
 
-    fn grant_anew(&mut self) {
-        let mut grants = Map::<Principal, Vec<Grant>>::new_sync();
-        for binding in self.bindings.values() {
-            let permissions = self.permissions_by(binding);
-            let mut all = grants.get(&binding.principal).cloned().unwrap_or_default();
-            all.push(Grant { scope: binding.scope.clone(), permissions });
-            grants.insert_mut(binding.principal.clone(), all);
+    /// Adds a binding and what is derived from it.
+    fn insert_binding(&mut self, binding: &Binding) {
+        let key = binding.key();
+        self.bindings.insert_mut(key.clone(), binding.clone());
+        for role in &binding.roles {
+            self.role_uses.insert(role.clone(), key.clone(), ());
         }
-        self.grants = grants;
+        self.update_grant(binding);
+    }
+
+    fn update_grant(&mut self, binding: &Binding) {
+        let (key, permissions) = (binding.key(), self.permissions_by(binding));
+        if binding.scope == Scope::Cluster && permissions.has(Permission::ManageCluster) {
+            self.administrators.insert_mut(key.clone(), binding.principal.name.clone());
+        } else {
+            self.administrators.remove_mut(&key);
+        }
+        self.grants.insert(binding.principal.clone(), key, permissions);
     }
 
     fn has_administrator(&self, super_admins: &[PrincipalName]) -> bool {
-        let is_heard = |name: &PrincipalName| !self.revoked.contains_key(name);
-        let may_all = |grant: &Grant| {
-            grant.scope == Scope::Cluster && grant.permissions.has(Permission::ManageCluster)
-        };
-        let mut bound = self.grants.iter();
-        super_admins.iter().any(is_heard)
-            || bound.any(|(who, grants)| is_heard(&who.name) && grants.iter().any(may_all))
+        let mut names = super_admins.iter().chain(self.administrators.values());
+        names.any(|name| !self.revoked.contains_key(name))
     }
 }
 
 impl Catalog {
     /// Whether a binding allows `who` to do what needs `permission` on `target`.
     pub fn allows(&self, who: &Principal, permission: Permission, target: Target<'_>) -> bool {
-        let Some(grants) = self.security.grants.get(who) else { return false };
+        // Subjects belong to no namespace, and a client needs those of the messages that it reads.
+        if let (Permission::Lookup, Target::Subject(subject)) = (permission, target) {
+            return self.allows_somewhere(who, permission)
+                && self.may_use_subject(who, subject.as_str());
+        }
         let wish = Wish::new(permission, target);
-        grants.iter().any(|grant| wish.is_met_by(&grant.scope, grant.permissions))
+        let mut grants = self.security.grants.entries(who);
+        grants.any(|(key, permissions)| wish.is_met_by(&key.scope, *permissions))
     }
 
     /// The bindings for which [`allows`](Catalog::allows) says yes; none where it says no.
@@ -177,8 +185,7 @@ impl Catalog {
 
     /// Whether a binding allows `who` to do that with anything at all.
     pub fn allows_somewhere(&self, who: &Principal, permission: Permission) -> bool {
-        let grants = self.security.grants.get(who);
-        grants.is_some_and(|all| all.iter().any(|grant| grant.permissions.has(permission)))
+        self.security.grants.entries(who).any(|(_, permissions)| permissions.has(permission))
     }
 
     /// Whether a token of `subject` is refused; one that does not say when it was issued is, whenever
@@ -193,6 +200,11 @@ impl Catalog {
         let made = self.security.roles.iter();
         let made = made.map(|(name, permissions)| Role::new(name.clone(), *permissions));
         Role::all_built_in().chain(made)
+    }
+
+    /// The role called `name`.
+    pub fn role(&self, name: &RoleName) -> Option<Role> {
+        self.security.permissions_of(name).map(|permissions| Role::new(name.clone(), permissions))
     }
 
     /// All bindings, the wider scopes first.
@@ -224,7 +236,6 @@ impl Catalog {
     ) -> Result<T, Fault> {
         let had_one = self.security.has_administrator(super_admins);
         let done = change(&mut self.security)?;
-        self.security.grant_anew();
         self.security.changes += 1;
         if had_one && !self.security.has_administrator(super_admins) {
             return Err(Fault::precondition(
@@ -254,6 +265,10 @@ impl Security {
             )));
         }
         self.roles.insert_mut(name.clone(), *permissions);
+        let uses = self.role_uses.entries(name);
+        let bindings: Vec<Binding> =
+            uses.filter_map(|(key, ())| self.bindings.get(key).cloned()).collect();
+        bindings.iter().for_each(|binding| self.update_grant(binding));
         Ok(())
     }
 
@@ -263,7 +278,7 @@ impl Security {
                 "role `{name}` is one that Danube brings, and stays"
             )));
         }
-        if let Some(binding) = self.bindings.values().find(|known| known.roles.contains(name)) {
+        if let Some((binding, ())) = self.role_uses.entries(name).next() {
             return Err(Fault::precondition(format!(
                 "role `{name}` is given by binding `{}` ({}); delete that first",
                 binding.id, binding.scope
@@ -310,21 +325,25 @@ impl Security {
                 binding.id
             ))),
             _ => {
-                self.bindings.insert_mut(key, binding.clone());
+                self.insert_binding(binding);
                 Ok(())
             }
         }
     }
 
     pub(crate) fn unbind(&mut self, key: &BindingKey) -> Result<(), Fault> {
-        match self.bindings.remove_mut(key) {
-            true => Ok(()),
-            false => Err(Fault::not_found(format!(
+        let binding = self.bindings.get(key).cloned().ok_or_else(|| {
+            Fault::not_found(format!(
                 "binding `{}` does not exist ({}); `danube ctl security bindings list` shows those \
                  that do",
                 key.id, key.scope
-            ))),
-        }
+            ))
+        })?;
+        self.bindings.remove_mut(key);
+        self.grants.remove(&binding.principal, key);
+        self.administrators.remove_mut(key);
+        binding.roles.iter().for_each(|role| self.role_uses.remove(role, key));
+        Ok(())
     }
 
     pub(crate) fn revoke(&mut self, subject: &PrincipalName, at: WallMs) -> Result<(), Fault> {

@@ -1,25 +1,29 @@
 //! The settings that hold for a topic, each with where it comes from.
 //!
 //! Four layers: the broker's default, the policies of the namespace, the intent, and what somebody
-//! set for the topic itself; the last one that speaks wins. Who asks for messages, acks, limits or
+//! set for the topic itself; the last one that speaks wins, except that a limit never exceeds what a wider
+//! [`Authority`] has set. Who asks for messages, acks, limits or
 //! retention asks here, and `explain` prints the same values, so the two cannot differ.
 //!
 //! Law: a setting is resolved from the catalog and the broker's defaults alone, the same way for
 //! whoever asks.
 
+pub(crate) mod authority;
 mod explain;
 mod limits;
 #[cfg(test)]
 mod tests;
 mod unheard;
 
+pub use authority::{Authority, ScopedLimits};
 pub use explain::{Explained, Explanation, explain};
 pub use limits::{LIMITS, Limit, Limits};
 pub use unheard::Unheard;
 
-use crate::{Catalog, Topic};
+use crate::{Catalog, Topic, is_audit_topic};
+use authority::ScopedLimit;
 use danube_core::intent::{Delivery, Persistence, WalSyncMode};
-use danube_core::name::TopicName;
+use danube_core::name::{NamespaceName, TopicName};
 use danube_core::retention::Retention;
 use danube_core::task::QueuePolicy;
 use std::sync::Arc;
@@ -91,6 +95,19 @@ impl BrokerDefaults {
     }
 }
 
+impl Catalog {
+    /// Resolves `limit` for a topic of `namespace` that has no override.
+    pub fn namespace_policy(
+        &self,
+        namespace: &NamespaceName,
+        limit: Limit,
+        broker: &BrokerDefaults,
+    ) -> Setting<u32> {
+        let policy = self.namespace_limit(namespace, limit);
+        authority::resolve(limit, broker, policy, ScopedLimit::default())
+    }
+}
+
 /// Everything that holds for one topic partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSettings {
@@ -121,27 +138,31 @@ impl TopicSettings {
         topic: &Topic,
         broker: &BrokerDefaults,
     ) -> TopicSettings {
-        use Origin::{BrokerDefault, Intent, NamespacePolicy, Override};
+        use Origin::{BrokerDefault, Intent, Override};
         let profile = if topic.settings.is_some() { Intent } else { BrokerDefault };
         let own = &topic.overrides;
         let layered = |own: Option<u64>, given: Option<u64>| match own {
             Some(value) => Setting::new(value, Override),
             None => Setting::new(given.unwrap_or(0), profile),
         };
-        let keeps = Retention::by_default(name, topic.settings.as_ref());
+        let is_audit_log = is_audit_topic(name);
+        // Earlier versions could create an audit log as a dead-letter topic, with another intent.
+        let keeps = match is_audit_log {
+            true => Retention::FOREVER,
+            false => Retention::by_default(name, topic.settings.as_ref()),
+        };
         // It was checked when it was set.
         let queue = QueuePolicy::parse(&own.queue).unwrap_or_default();
         // A topic that keeps finished messages anyway must not lose them sooner by it.
         let finished_ms = queue.keep_finished_ms.filter(|_| keeps.drop_finished);
-        let namespace = catalog.namespace(&name.namespace()).map(|known| &known.policies);
-        let limit = |limit: Limit| {
-            let of_namespace = || namespace.and_then(|policies| policies.get(limit));
-            let (value, origin) = match (own.limits.get(limit), of_namespace()) {
-                (Some(value), _) => (value, Override),
-                (None, Some(value)) => (value, NamespacePolicy),
-                (None, None) => (broker.limits.get(limit).unwrap_or(0), BrokerDefault),
-            };
-            Setting::new(broker.capped(limit, value), origin)
+        let namespace = catalog.namespace(&name.namespace());
+        let limit = |limit: Limit| match limit {
+            // Only the broker publishes here, and a throttled audit log would lose entries.
+            Limit::MaxPublishRate if is_audit_log => Setting::new(0, BrokerDefault),
+            _ => {
+                let policy = namespace.map(|found| found.scoped_limit(limit)).unwrap_or_default();
+                authority::resolve(limit, broker, policy, own.scoped_limit(limit))
+            }
         };
         TopicSettings {
             delivery: Setting::new(

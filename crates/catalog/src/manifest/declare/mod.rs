@@ -1,6 +1,6 @@
 //! Trees into declared objects: every key known, every word understood, nothing twice.
 //!
-//! Law: all that is wrong is told at once, each with its place and its entry.
+//! Law: the first [`PROBLEMS_MAX`] problems are reported at once, each with its place and its entry.
 
 mod load_manager;
 mod official;
@@ -16,9 +16,10 @@ use self::words::number;
 use super::Problem;
 use super::live::policy;
 use super::node::{Mark, Node, NodeValue};
+use super::read::{NODES_MAX, read_within};
 use crate::change::ConfigureStorage;
 use crate::settings::Limit;
-use crate::{Fields, LoadManager, ObjectKey, WriteBuffer};
+use crate::{Fields, LoadManager, OWNER_LEN_MAX, ObjectKey, WriteBuffer};
 use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 use danube_core::position::Position;
@@ -31,7 +32,13 @@ const API_VERSION: &str = "danube/v1";
 /// The owner of manifests that name none.
 const DEFAULT_OWNER: &str = "apply";
 /// Objects of one manifest.
-const OBJECTS_MAX: usize = 50_000;
+pub(super) const OBJECTS_MAX: usize = 50_000;
+/// Bytes of all files of one manifest.
+pub const MANIFEST_LEN_MAX: usize = 12 << 20;
+/// Bytes of the definitions that its schemas take from files, each use counted.
+const FILE_DEFINITIONS_LEN_MAX: usize = 64 << 20;
+/// Problems of one manifest that are reported.
+pub const PROBLEMS_MAX: usize = 100;
 
 /// What a manifest declares.
 #[derive(Debug, Clone, PartialEq)]
@@ -81,19 +88,71 @@ pub struct SchemaSource {
 }
 
 impl Manifest {
+    /// Reads and parses the files of a manifest, each given by its name and its text. `definitions`
+    /// is as for [`Manifest::parse`].
+    ///
+    /// # Errors
+    /// The first [`PROBLEMS_MAX`] problems.
+    pub fn read<'a>(
+        files: impl IntoIterator<Item = (&'a str, &'a str)>,
+        owner: Option<&str>,
+        definitions: &BTreeMap<String, String>,
+    ) -> Result<Manifest, Vec<Problem>> {
+        let (mut documents, mut problems, mut cut_short) = (Vec::new(), Vec::new(), None);
+        let (mut len, mut nodes_left) = (0, NODES_MAX);
+        for (name, text) in files {
+            len += text.len();
+            if len > MANIFEST_LEN_MAX {
+                let why = format!("the manifest has more than {MANIFEST_LEN_MAX} bytes; split it");
+                return Err(vec![Problem { at: None, entry: String::new(), why }]);
+            }
+            match read_within(name, text, &mut nodes_left) {
+                Ok(read) => {
+                    documents.extend(read.nodes);
+                    cut_short = read.cut_short;
+                }
+                Err(problem) => problems.push(problem),
+            }
+            if cut_short.is_some() || problems.len() == PROBLEMS_MAX {
+                break;
+            }
+        }
+        if problems.is_empty() {
+            match Manifest::parse(&documents, owner, definitions) {
+                Ok(manifest) if cut_short.is_none() => return Ok(manifest),
+                parsed => problems = parsed.err().unwrap_or_default(),
+            }
+        }
+        problems.extend(cut_short);
+        problems.truncate(PROBLEMS_MAX);
+        Err(problems)
+    }
+
     /// Parses documents. Definitions that are in files of their own are in `files`, by the name
     /// that the manifest has for them.
     ///
     /// # Errors
-    /// Everything that is wrong.
+    /// The first [`PROBLEMS_MAX`] problems.
     pub fn parse(
         documents: &[Node],
         owner: Option<&str>,
         files: &BTreeMap<String, String>,
     ) -> Result<Manifest, Vec<Problem>> {
-        let mut parser = Parser { files, problems: Vec::new(), objects: Vec::new(), owner: None };
+        let mut parser = Parser {
+            files,
+            problems: Vec::new(),
+            objects: Vec::new(),
+            owner: None,
+            definitions_len: 0,
+        };
         documents.iter().for_each(|document| parser.document(document));
         parser.check_duplicates();
+        let owner = owner.map(str::to_owned).or(parser.owner.take());
+        let owner = owner.unwrap_or_else(|| DEFAULT_OWNER.to_owned());
+        if !(1..=OWNER_LEN_MAX).contains(&owner.len()) {
+            let why = format!("the owner has {} bytes, not 1 to {OWNER_LEN_MAX}", owner.len());
+            parser.report(None, "", why);
+        }
         if !parser.problems.is_empty() {
             return Err(parser.problems);
         }
@@ -110,8 +169,7 @@ impl Manifest {
             ObjectKey::Role(_) => 6,
             ObjectKey::Binding(_) | ObjectKey::Tokens(_) | ObjectKey::Broker(_) => 7,
         });
-        let owner = owner.map(str::to_owned).or(parser.owner);
-        Ok(Manifest { owner: owner.unwrap_or_else(|| DEFAULT_OWNER.to_owned()), objects })
+        Ok(Manifest { owner, objects })
     }
 
     /// Whether the documents say who may do what, as far as they can be read.
@@ -227,7 +285,7 @@ impl<'a> Parser<'a> {
     }
 
     fn namespace(&mut self, node: &'a Node) {
-        if let Some(text) = word(node) {
+        if let Some(text) = word(node).filter(|_| !self.has_stopped()) {
             match NamespaceName::parse(text) {
                 Ok(name) => drop(self.declare(ObjectKey::Namespace(name), &node.at, Fields::new())),
                 Err(fault) => self.wrong(&node.at, "namespace", fault.message),
@@ -268,8 +326,17 @@ impl<'a> Parser<'a> {
         let file = self.take(&keys, "file", |name| {
             let missing =
                 || Fault::invalid(format!("file `{}` was not sent along", name.escape_debug()));
-            files.get(name).cloned().ok_or_else(missing)
+            files.get(name).ok_or_else(missing)
         });
+        // Many entries can name the same file, and each gets a copy.
+        self.definitions_len += file.map_or(0, String::len);
+        if self.definitions_len > FILE_DEFINITIONS_LEN_MAX {
+            let why = format!(
+                "the definitions in files have more than {FILE_DEFINITIONS_LEN_MAX} bytes together; \
+                 split the manifest"
+            );
+            return self.wrong(&node.at, &keys.entry, why);
+        }
         let has = |key: &str| keys.pairs.contains_key(key);
         let needs = !matches!(
             schema_type,
@@ -295,32 +362,29 @@ impl<'a> Parser<'a> {
         let declared = self.declare(ObjectKey::Schema(subject), &node.at, fields);
         declared.schema = Some(SchemaSource {
             schema_type,
-            definition: inline.or(file).unwrap_or_default(),
+            definition: inline.or_else(|| file.cloned()).unwrap_or_default(),
             description: description.unwrap_or_default(),
             tags,
         });
     }
 
     fn check_duplicates(&mut self) {
-        let mut seen: BTreeMap<ObjectKey, Mark> = BTreeMap::new();
-        let mut problems = Vec::new();
-        for declared in &self.objects {
+        let objects = std::mem::take(&mut self.objects);
+        let mut seen: BTreeMap<&ObjectKey, &Mark> = BTreeMap::new();
+        for declared in &objects {
             match seen.get(&declared.key) {
-                Some(first) => problems.push(Problem {
-                    at: Some(declared.at.clone()),
-                    entry: declared.key.to_string(),
-                    why: format!("declared twice, first at {first}"),
-                }),
-                None => drop(seen.insert(declared.key.clone(), declared.at.clone())),
+                Some(first) if !self.has_stopped() => {
+                    let why = format!("declared twice, first at {first}");
+                    self.wrong(&declared.at, &declared.key.to_string(), why);
+                }
+                Some(_) => break,
+                None => drop(seen.insert(&declared.key, &declared.at)),
             }
         }
-        if self.objects.len() > OBJECTS_MAX {
-            problems.push(Problem {
-                at: None,
-                entry: String::new(),
-                why: format!("{} objects; a manifest can have {OBJECTS_MAX}", self.objects.len()),
-            });
+        if objects.len() > OBJECTS_MAX {
+            let why = format!("more than {OBJECTS_MAX} objects; split the manifest");
+            self.report(None, "", why);
         }
-        self.problems.append(&mut problems);
+        self.objects = objects;
     }
 }

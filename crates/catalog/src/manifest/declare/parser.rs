@@ -1,15 +1,18 @@
 //! What all entries of a manifest are read with: known keys, each once, and words that are understood.
 //!
-//! Law: a mistake is noted and reading goes on, so that all mistakes are told at once.
+//! Law: a mistake is noted and reading goes on, so that up to [`PROBLEMS_MAX`] are reported at once.
 
 use super::words::nearest;
-use super::{Declared, word};
+use super::{Declared, OBJECTS_MAX, PROBLEMS_MAX, word};
 use crate::Fields;
 use crate::manifest::Problem;
 use crate::manifest::node::{Mark, Node, NodeValue};
 use danube_core::fault::Fault;
 use serde_json::Value;
 use std::collections::BTreeMap;
+
+/// Bytes of the entry and of the reason of one problem; both quote the manifest.
+const PROBLEM_LEN_MAX: usize = 2_048;
 
 /// One level of a map while it is read: its keys, and the entry it belongs to.
 pub(super) struct Keys<'a> {
@@ -24,16 +27,40 @@ pub(super) struct Parser<'a> {
     pub(super) problems: Vec<Problem>,
     pub(super) objects: Vec<Declared>,
     pub(super) owner: Option<String>,
+    /// Bytes of the definitions that were taken from files.
+    pub(super) definitions_len: usize,
 }
 
 impl<'a> Parser<'a> {
     pub(super) fn wrong(&mut self, at: &Mark, entry: &str, why: impl Into<String>) {
-        let problem = Problem { at: Some(at.clone()), entry: entry.to_owned(), why: why.into() };
-        self.problems.push(problem);
+        self.report(Some(at), entry, why.into());
+    }
+
+    pub(super) fn report(&mut self, at: Option<&Mark>, entry: &str, why: String) {
+        if self.problems.len() >= PROBLEMS_MAX {
+            return;
+        }
+        let mut why = excerpt(&why, PROBLEM_LEN_MAX);
+        if self.problems.len() + 1 == PROBLEMS_MAX {
+            why += &format!(" (checking stopped after {PROBLEMS_MAX} problems)");
+        }
+        self.problems.push(Problem {
+            at: at.cloned(),
+            entry: excerpt(entry, PROBLEM_LEN_MAX),
+            why,
+        });
+    }
+
+    /// Returns whether the manifest is refused and reading on would report nothing more.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.problems.len() >= PROBLEMS_MAX || self.objects.len() > OBJECTS_MAX
     }
 
     /// The keys of a map, each once and each known.
     pub(super) fn keys(&mut self, node: &'a Node, entry: &str, known: &[&str]) -> Option<Keys<'a>> {
+        if self.has_stopped() {
+            return None;
+        }
         let NodeValue::Map(found) = &node.value else {
             self.wrong(
                 &node.at,
@@ -48,6 +75,9 @@ impl<'a> Parser<'a> {
         };
         let mut pairs: BTreeMap<&str, (&Node, &Node)> = BTreeMap::new();
         for (key, value) in found {
+            if self.has_stopped() {
+                return None;
+            }
             let Some(name) = word(key) else {
                 self.wrong(&key.at, entry, format!("a key is {}, not a word", key.value.kind()));
                 continue;
@@ -140,4 +170,8 @@ impl<'a> Parser<'a> {
         }
         self.take(keys, name, parse)
     }
+}
+
+fn excerpt(text: &str, len_max: usize) -> String {
+    text[..text.floor_char_boundary(len_max)].to_owned()
 }

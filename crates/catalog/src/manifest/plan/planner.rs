@@ -3,18 +3,18 @@
 //! Law: a step is in the plan only after the copy has taken it.
 
 use super::{
-    Action, AskSchema, FieldChange, Item, Options, SchemaFacts, namespace, schema, security,
-    subscription, template, topic,
+    Action, AskSchema, FieldChange, Item, Options, SchemaFacts, namespace, reclaim, schema,
+    security, subscription, template, topic,
 };
 use crate::change::{
     ApplyStep, Change, ConfigureLoadManager, ConfigureStorage, ConfigureWriteBuffer, DeleteBinding,
     DeleteNamespace, DeleteRole, DeleteSchema, DeleteSubscription, DeleteTemplate, DeleteTopic,
     RemoveBroker, RevokeSubject, Stamp,
 };
+use crate::manifest::Declared;
 use crate::manifest::live::{fields, first, policy_fields, revision};
-use crate::manifest::{Declared, Manifest};
 use crate::security::BUILT_IN_ROLES;
-use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, LoadManager, ObjectKey};
+use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, LoadManager, ObjectKey, is_audit_topic};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::intent::Persistence;
@@ -113,12 +113,13 @@ impl<'a> Planner<'a> {
             _ => None,
         };
         let record = self.scratch.applied_by(self.owner).and_then(|applied| applied.get(key));
-        let difference = differences(
+        let mut difference = differences(
             declared,
             fields(&self.scratch, key),
             wanted,
             record.map(|record| &record.fields),
         );
+        let reclaimed = reclaim::fields(&self.scratch, &mut difference, &self.options.super_admins);
         let is_recorded = record.is_some_and(|record| record.fields == difference.wanted);
         let mut action = match (&difference.live, difference.changes.is_empty()) {
             (None, _) => Action::Create,
@@ -151,7 +152,7 @@ impl<'a> Planner<'a> {
             at: Some(declared.at.clone()),
             fields: changes,
             why: String::new(),
-            warnings: work.warnings,
+            warnings: [work.warnings, reclaimed].concat(),
             start: declared.start.filter(|_| live.is_none()),
             step,
         })
@@ -207,13 +208,13 @@ impl<'a> Planner<'a> {
     pub(super) fn inherit(
         &mut self,
         before: &Catalog,
-        manifest: &Manifest,
+        manifest: &BTreeMap<&ObjectKey, &Declared>,
         name: &TopicName,
     ) -> Vec<Item> {
         let mut items = Vec::new();
         for (subscription, policy) in subscription::inherit(before, &self.scratch, name) {
             let key = ObjectKey::Subscription(name.clone(), subscription.clone());
-            let declared = manifest.objects.iter().find(|declared| declared.key == key);
+            let declared = manifest.get(&key).copied();
             let is_declared =
                 |field: &str| declared.is_some_and(|declared| declared.fields.contains_key(field));
             let live = fields(&self.scratch, &key).unwrap_or_default();
@@ -260,6 +261,7 @@ impl<'a> Planner<'a> {
     fn rehearse(&mut self, step: &ApplyStep) -> Result<(), Fault> {
         let mut next = self.scratch.clone();
         for change in &step.changes {
+            next.admit(change)?;
             change.apply(&mut next, Stamp::at(WallMs(0)))?;
         }
         self.scratch = next;
@@ -272,6 +274,7 @@ impl<'a> Planner<'a> {
         let stays = match &key {
             ObjectKey::Namespace(name) => BUILT_IN_NAMESPACES.contains(&name.as_str()),
             ObjectKey::Role(name) => BUILT_IN_ROLES.iter().any(|(own, _)| *own == name.as_str()),
+            ObjectKey::Topic(name) => is_audit_topic(name),
             _ => false,
         };
         let changes = match (&expects, busy.filter(|_| !self.options.force)) {

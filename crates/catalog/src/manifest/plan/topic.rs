@@ -157,6 +157,7 @@ pub(super) fn overrides(fields: &Fields) -> Result<TopicOverrides, Fault> {
         labels: group(fields, "labels."),
         queue: group(fields, "queue."),
         schedules: group(fields, "schedules."),
+        ..TopicOverrides::default()
     })
 }
 

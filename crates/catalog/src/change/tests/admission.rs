@@ -1,0 +1,139 @@
+//! Admission refuses new changes, while the same changes in a stored log still apply.
+
+use super::*;
+use crate::Schedule;
+use crate::time_limits::DURATION_MS_MAX;
+
+const T: &str = "/default/t";
+
+fn overriding(name: &str, set: TopicOverrides) -> Change {
+    ConfigureTopic { topic: topic(name), set, clear: vec![] }.into()
+}
+
+fn sending_to(target: &str) -> TopicOverrides {
+    TopicOverrides { dead_letter_topic: Some(topic(target)), ..TopicOverrides::default() }
+}
+
+fn queue_template(overrides: TopicOverrides) -> SetTemplate {
+    let template = Template {
+        intent: Some(Intent::TaskQueue),
+        delivery: Delivery::Reliable,
+        schema: None,
+        overrides,
+        expires_after_idle_ms: None,
+    };
+    SetTemplate { pattern: TopicPattern::parse("/default/**").expect("a pattern"), template }
+}
+
+fn audit_log() -> Change {
+    CreateTopic { intent: Some(Intent::AuditLog), ..create(AUDIT_TOPIC) }.into()
+}
+
+/// Checks that `change` is refused alone and as a step of a manifest, and applies from a log.
+#[track_caller]
+fn assert_refused(before: Vec<Change>, change: Change, why: &str) {
+    let mut catalog = after(before);
+    let object = change.object().expect("a change by a person");
+    let step = ApplyStep { object, expects: None, changes: vec![change.clone()], record: None };
+    let steps = ApplySteps { owner: "apply".into(), by: "ann".into(), steps: vec![step] };
+    for change in [&change, &steps.into()] {
+        let refused = catalog.admit(change).expect_err(why);
+        assert!(refused.message.contains(why), "{refused}");
+    }
+    catalog.apply(&Command::new(change, WallMs(2))).expect("a stored entry still applies");
+    assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+}
+
+#[test]
+fn no_route_sends_dead_letters_to_the_system_namespace() {
+    let before = || vec![audit_log(), queue(T).into()];
+    for target in [AUDIT_TOPIC, "/system/audit-2", "/system/other"] {
+        assert_refused(vec![], failing(target).into(), "reserved");
+        assert_refused(before(), overriding(T, sending_to(target)), "reserved");
+        assert_refused(before(), queue_template(sending_to(target)).into(), "reserved");
+    }
+    assert_refused(before(), set(T, dead_letter_to(AUDIT_TOPIC)).into(), "reserved");
+    let branch =
+        BranchTopic { source: topic(T), target: topic("/default/u"), ends: vec![Offset(0)] };
+    assert_refused(vec![failing(AUDIT_TOPIC).into()], branch.into(), "reserved");
+    assert_refused(before(), overriding(T, sending_to("/default/u-part-3")), "for partitions");
+}
+
+#[test]
+fn no_route_repurposes_or_deletes_an_audit_log() {
+    let hourly = Schedule { every: Some("1h".into()), ..Schedule::default() };
+    let schedules = [("s".to_owned(), hourly)].into();
+    for change in [
+        delete(AUDIT_TOPIC).into(),
+        SetIntent { topic: topic(AUDIT_TOPIC), intent: Intent::TaskQueue }.into(),
+        overriding(AUDIT_TOPIC, TopicOverrides { schedules, ..TopicOverrides::default() }),
+    ] {
+        assert_refused(vec![audit_log()], change, "is an audit log");
+    }
+    let partitioned =
+        CreateTopic { intent: Some(Intent::AuditLog), partitions: Some(2), ..create(AUDIT_TOPIC) };
+    assert_refused(vec![], partitioned.into(), "is an audit log");
+}
+
+#[test]
+fn no_route_leaves_a_topic_without_the_dead_letter_topic_of_its_intent() {
+    let with_part = |len: usize| format!("/default/{}", "x".repeat(len));
+    let in_all = |len: usize| format!("/default{}/{}", "/x".repeat(500), "y".repeat(len - 1_009));
+    for fits in [with_part(251), in_all(1_020)] {
+        assert_eq!(Catalog::default().admit(&queue(&fits).into()), Ok(()));
+    }
+    for name in [with_part(252), with_part(255), in_all(1_021)] {
+        let why = "no room for `-dlq`";
+        let elsewhere = CreateTopic { dead_letter_topic: Some(topic(T)), ..queue(&name) };
+        for fine in [create(&name), elsewhere.clone()] {
+            assert_eq!(Catalog::default().admit(&fine.into()), Ok(()));
+        }
+        assert_refused(vec![], queue(&name).into(), why);
+        let template = queue_template(TopicOverrides::default());
+        assert_refused(vec![template.into()], implicit(&name).into(), why);
+        let intent = SetIntent { topic: topic(&name), intent: Intent::EventStream };
+        assert_refused(vec![create(&name).into()], intent.into(), why);
+        let branch = BranchTopic { source: topic(T), target: topic(&name), ends: vec![Offset(0)] };
+        assert_refused(vec![queue(T).into()], branch.into(), why);
+        let clear = vec!["dead-letter-topic".to_owned()];
+        let unset = ConfigureTopic { topic: topic(&name), set: TopicOverrides::default(), clear };
+        assert_refused(vec![elsewhere.into()], unset.into(), why);
+    }
+}
+
+#[test]
+fn every_duration_in_the_catalog_may_be_100_years_and_no_more() {
+    let changes = |ms: u64| {
+        let none = TopicOverrides::default;
+        let mut all = vec![TopicOverrides { retention_time_ms: Some(ms), ..none() }];
+        let spans = ["keep_finished", "dedup_window", "lease_max", "lease_total_max"];
+        let spans = spans.map(|name| (name, format!("{ms}ms")));
+        for (name, value) in spans.into_iter().chain([("rate_per_key", format!("1/{ms}ms"))]) {
+            all.push(TopicOverrides { queue: [(name.to_owned(), value)].into(), ..none() });
+        }
+        let schedule = Schedule { every: Some(format!("{ms}ms")), ..Schedule::default() };
+        all.push(TopicOverrides { schedules: [("s".to_owned(), schedule)].into(), ..none() });
+        let mut changes: Vec<Change> = all.iter().map(|set| overriding(T, set.clone())).collect();
+        changes.extend(all.into_iter().map(|set| queue_template(set).into()));
+        let mut expiring = queue_template(none());
+        expiring.template.expires_after_idle_ms = Some(ms);
+        changes.push(expiring.into());
+        let policy = FailurePolicy::default;
+        let policies = [
+            FailurePolicy { ack_timeout_ms: ms, ..policy() },
+            FailurePolicy { base_redelivery_delay_ms: ms, ..policy() },
+            FailurePolicy { max_redelivery_delay_ms: ms, ..policy() },
+        ];
+        changes.extend(policies.map(|policy| set(T, policy).into()));
+        let cooldown_seconds = Some(ms.div_ceil(1_000));
+        let set = crate::LoadManager { cooldown_seconds, ..Default::default() };
+        changes.push(ConfigureLoadManager { set }.into());
+        changes
+    };
+    for change in changes(DURATION_MS_MAX) {
+        assert_eq!(after(vec![queue(T).into()]).admit(&change), Ok(()), "{change:?}");
+    }
+    for change in changes(DURATION_MS_MAX + 1) {
+        assert_refused(vec![queue(T).into()], change, "100 years");
+    }
+}

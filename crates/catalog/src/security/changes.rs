@@ -1,0 +1,120 @@
+//! What a change requires of its requester beyond the permission of the call that carries it.
+//!
+//! The requirements follow from the change, so they are the same for a command, a manifest and
+//! any other route to it.
+
+use super::{Place, Principal, Target};
+use crate::access::Permission::{self, ManageNamespace, ManageTopic, Produce, ReadPayload};
+use crate::change::Change;
+use crate::settings::Authority;
+use crate::{Catalog, Topic};
+use danube_core::name::TopicName;
+
+/// One requirement of a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Requirement {
+    /// A permission in a place.
+    Permission(Permission, Place),
+    /// [Access](Catalog::may_use_subject) to a schema subject.
+    Subject(String),
+}
+
+impl Catalog {
+    /// Returns what the requester of `change` needs besides the permission of the call.
+    ///
+    /// A change that copies payloads, now or later, needs `ReadPayload` on their source and
+    /// `Produce` on their target.
+    pub fn requirements(&self, change: &Change) -> Vec<Requirement> {
+        let mut required = Vec::new();
+        let mut dead_letters = |source: &TopicName, target: Option<&TopicName>, is_set: bool| {
+            if let Some(target) = target.filter(|to| !is_set && !self.is_own_dlq(source, to)) {
+                required.extend(copying(Place::Topic(source.clone()), target));
+            }
+        };
+        match change {
+            Change::CreateTopic(create) => {
+                dead_letters(&create.name, create.dead_letter_topic.as_ref(), false);
+                required.extend(create.schema_subject.clone().map(Requirement::Subject));
+            }
+            Change::ConfigureTopic(configure) => {
+                dead_letters(&configure.topic, configure.set.dead_letter_topic.as_ref(), false);
+                if !configure.set.schedules.is_empty() {
+                    required.push(producing(&configure.topic));
+                }
+            }
+            Change::SetFailurePolicy(set) => {
+                let target = set.policy.dead_letter_topic.as_ref();
+                let is_set = self.holds_for_partitions(&set.topic, |topic| {
+                    let policy = topic.failure_policy(&set.subscription);
+                    policy.is_some_and(|policy| policy.dead_letter_topic.as_ref() == target)
+                });
+                dead_letters(&set.topic, target, is_set);
+            }
+            Change::SetTemplate(set) => {
+                let current = self.template(&set.pattern);
+                let current = current.and_then(|found| found.overrides.dead_letter_topic.as_ref());
+                let target = set.template.overrides.dead_letter_topic.as_ref();
+                if let Some(target) = target.filter(|target| current != Some(*target)) {
+                    let source = set.pattern.namespace().map_or(Place::Cluster, Place::Namespace);
+                    required.extend(copying(source, target));
+                }
+            }
+            Change::BranchTopic(branch) => {
+                required.extend(copying(Place::Topic(branch.source.clone()), &branch.target));
+                // The branch inherits this setting, so its creator could write there through it.
+                let source = self.first_partition(&branch.source);
+                let inherited = source.and_then(|topic| topic.overrides.dead_letter_topic.as_ref());
+                required.extend(inherited.map(producing));
+            }
+            Change::ConfigureTopicSchema(configure) => {
+                required.push(Requirement::Subject(configure.subject.to_string()));
+            }
+            _ => {}
+        }
+        required
+    }
+
+    /// Returns the widest scope in which `who` holds the permission for `change`. Changes that
+    /// concern no limit have the default.
+    pub fn authority(&self, who: &Principal, change: &Change) -> Authority {
+        let (permission, namespace) = match change {
+            Change::SetNamespacePolicies(change) => (ManageNamespace, change.namespace.clone()),
+            Change::DeleteNamespace(change) => (ManageNamespace, change.name.clone()),
+            Change::CreateTopic(change) => (ManageTopic, change.name.namespace()),
+            Change::BranchTopic(change) => (ManageTopic, change.target.namespace()),
+            Change::ConfigureTopic(change) => (ManageTopic, change.topic.namespace()),
+            Change::CreateSubscription(change) => (ManageTopic, change.topic.namespace()),
+            Change::DeleteTopic(change) => (ManageTopic, change.name.namespace()),
+            _ => return Authority::default(),
+        };
+        if self.allows(who, permission, Target::Cluster) {
+            Authority::Cluster
+        } else if self.allows(who, permission, Target::Namespace(&namespace)) {
+            Authority::Namespace
+        } else {
+            Authority::Topic
+        }
+    }
+
+    /// Returns whether the dead letters of `source` go to `target` without a further setting.
+    fn is_own_dlq(&self, source: &TopicName, target: &TopicName) -> bool {
+        source.dead_letter().is_ok_and(|own| own == *target)
+            || self.holds_for_partitions(source, |topic| {
+                topic.overrides.dead_letter_topic.as_ref() == Some(target)
+            })
+    }
+
+    /// Returns whether `name` exists and `holds` is true of each of its partitions.
+    fn holds_for_partitions(&self, name: &TopicName, holds: impl Fn(&Topic) -> bool) -> bool {
+        let partitions = self.partitions(name);
+        !partitions.is_empty() && partitions.iter().filter_map(|name| self.topic(name)).all(holds)
+    }
+}
+
+fn copying(source: Place, target: &TopicName) -> [Requirement; 2] {
+    [Requirement::Permission(ReadPayload, source), producing(target)]
+}
+
+fn producing(topic: &TopicName) -> Requirement {
+    Requirement::Permission(Produce, Place::Topic(topic.clone()))
+}

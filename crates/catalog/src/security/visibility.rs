@@ -1,0 +1,72 @@
+//! Which namespaces and schema subjects a principal may learn of.
+
+use super::{Principal, Scope, Target};
+use crate::{Catalog, Topic};
+use danube_core::name::{NamespaceName, TopicName};
+
+impl Catalog {
+    /// Returns whether a binding of `who` covers `namespace` or may cover a topic in it.
+    pub fn may_see_namespace(&self, who: &Principal, namespace: &NamespaceName) -> bool {
+        self.scopes(who)
+            .any(|scope| namespace_of(scope).is_none_or(|covered| covered == *namespace))
+    }
+
+    /// Returns whether `who` may read `subject` and attach it to a topic.
+    ///
+    /// Subjects belong to no namespace. A binding on the cluster reaches all of them. A narrower
+    /// binding reaches those that its topics use, have used or would get from a template, and
+    /// those of the topics whose dead letters it covers.
+    pub fn may_use_subject(&self, who: &Principal, subject: &str) -> bool {
+        self.scopes(who).any(|scope| self.reaches_subject(scope, subject))
+    }
+
+    fn reaches_subject(&self, scope: &Scope, subject: &str) -> bool {
+        if *scope == Scope::Cluster {
+            return true;
+        }
+        let covers = |name: &TopicName| scope.covers(Target::Topic(name));
+        let covers_dead_letters = |name: &TopicName, topic: &Topic| {
+            let policies = topic.subscriptions.values().filter_map(|s| s.failure_policy.as_ref());
+            let mut targets = policies.filter_map(|policy| policy.dead_letter_topic.as_ref());
+            topic.dead_letter_topic(name).is_some_and(|own| covers(&own)) || targets.any(covers)
+        };
+        let is_in_use = self.topics_of_subject(subject).any(|name| {
+            covers(name) || self.topic(name).is_some_and(|topic| covers_dead_letters(name, topic))
+        });
+        let namespace = namespace_of(scope);
+        let is_of_template = || {
+            self.templates().any(|(pattern, template)| {
+                let given = template.schema.as_ref().and_then(|schema| schema.subject.as_deref());
+                let may_overlap = match (&namespace, pattern.namespace()) {
+                    (Some(own), Some(other)) => *own == other,
+                    _ => true,
+                };
+                given == Some(subject) && may_overlap
+            })
+        };
+        // Older messages of a topic carry the subject that it had when they were published.
+        let had_it = |(name, topic): (&TopicName, &Topic)| {
+            let mut history = topic.schema.history.iter();
+            history.any(|line| line.from.subject.as_deref() == Some(subject)) && covers(name)
+        };
+        is_in_use
+            || is_of_template()
+            || match &namespace {
+                Some(namespace) => self.topics_in(namespace).any(had_it),
+                None => self.topics().any(had_it),
+            }
+    }
+
+    fn scopes(&self, who: &Principal) -> impl Iterator<Item = &Scope> {
+        self.security.grants.entries(who).map(|(key, _)| &key.scope)
+    }
+}
+
+/// Returns the one namespace that `scope` is confined to.
+fn namespace_of(scope: &Scope) -> Option<NamespaceName> {
+    match scope {
+        Scope::Cluster => None,
+        Scope::Namespace(name) => Some(name.clone()),
+        Scope::Topic(pattern) => pattern.namespace(),
+    }
+}

@@ -1,0 +1,124 @@
+//! Who set a limit. A limit that was set with rights of a wider scope is a ceiling for
+//! administrators of a narrower one: they may tighten it, but not raise or remove it.
+
+use super::{BrokerDefaults, Limit, Limits, Origin, Setting};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The widest scope in which the requester of a change holds the permission for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Authority {
+    /// A binding on some topics.
+    Topic,
+    /// A binding on the namespace.
+    Namespace,
+    /// A binding on the cluster. Also super admins, manifests, brokers, every client of a broker
+    /// without authentication, and every command below format level 16.
+    #[default]
+    Cluster,
+}
+
+impl Authority {
+    pub(crate) fn is_cluster(&self) -> bool {
+        *self == Authority::Cluster
+    }
+}
+
+/// The values that each authority has set for one limit of one namespace or topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ScopedLimit {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) namespace: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) topic: Option<u32>,
+}
+
+impl ScopedLimit {
+    /// Returns the value of the narrowest authority that has set one.
+    pub(crate) fn value(self) -> Option<u32> {
+        self.topic.or(self.namespace).or(self.cluster)
+    }
+
+    /// Returns only what authorities wider than `authority` have set.
+    pub(crate) fn above(self, authority: Authority) -> ScopedLimit {
+        self.with(authority, None)
+    }
+
+    /// Returns whether a value is set, and only by authorities wider than `authority`.
+    pub(crate) fn is_only_set_above(self, authority: Authority) -> bool {
+        self.value().is_some() && self == self.above(authority)
+    }
+
+    /// Replaces the value of `authority`, and drops those of narrower ones.
+    pub(crate) fn with(self, authority: Authority, value: Option<u32>) -> ScopedLimit {
+        match authority {
+            Authority::Cluster => ScopedLimit { cluster: value, namespace: None, topic: None },
+            Authority::Namespace => ScopedLimit { namespace: value, topic: None, ..self },
+            Authority::Topic => ScopedLimit { topic: value, ..self },
+        }
+    }
+}
+
+/// The limits of a namespace or topic for which an authority narrower than the cluster has set a
+/// value. It accompanies a [`Limits`], which holds the latest value of every limit.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ScopedLimits(BTreeMap<Limit, ScopedLimit>);
+
+impl ScopedLimits {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn get(&self, limits: &Limits, limit: Limit) -> ScopedLimit {
+        let of_cluster = || ScopedLimit { cluster: limits.get(limit), ..ScopedLimit::default() };
+        self.0.get(&limit).copied().unwrap_or_else(of_cluster)
+    }
+
+    /// Changes one limit, here and in `limits`.
+    pub(crate) fn update(
+        &mut self,
+        limits: &mut Limits,
+        limit: Limit,
+        change: impl FnOnce(ScopedLimit) -> ScopedLimit,
+    ) {
+        let scoped = change(self.get(limits, limit));
+        limits.set(limit, scoped.value());
+        if scoped.namespace.or(scoped.topic).is_some() {
+            self.0.insert(limit, scoped);
+        } else {
+            self.0.remove(&limit);
+        }
+    }
+}
+
+/// Returns whether `value` allows more than `ceiling`. For both, 0 is no limit.
+pub(crate) fn exceeds(value: u32, ceiling: u32) -> bool {
+    ceiling != 0 && (value == 0 || value > ceiling)
+}
+
+/// Resolves a limit from the broker's default, the namespace's policy and the topic's override.
+///
+/// Within one authority the topic wins over the namespace. The value of a narrower authority counts
+/// only while it does not exceed that of a wider one, whichever was set first.
+pub(crate) fn resolve(
+    limit: Limit,
+    broker: &BrokerDefaults,
+    namespace: ScopedLimit,
+    topic: ScopedLimit,
+) -> Setting<u32> {
+    let setting = |value: u32, origin| Setting::new(broker.capped(limit, value), origin);
+    let of_topic = |value: Option<u32>| value.map(|value| setting(value, Origin::Override));
+    let policy = |value: Option<u32>| value.map(|value| setting(value, Origin::NamespacePolicy));
+    let default = setting(broker.limits.get(limit).unwrap_or(0), Origin::BrokerDefault);
+    let by_cluster = of_topic(topic.cluster).or(policy(namespace.cluster)).unwrap_or(default);
+    let own_policy = policy(namespace.namespace).filter(|_| topic.cluster.is_none());
+    let narrower = [of_topic(topic.namespace).or(own_policy), of_topic(topic.topic)];
+    narrower.into_iter().flatten().fold(by_cluster, |ceiling, own| {
+        if exceeds(own.value, ceiling.value) { ceiling } else { own }
+    })
+}

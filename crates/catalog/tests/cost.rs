@@ -1,0 +1,114 @@
+//! What manifests cost, counted in allocated bytes: linear to apply, and bounded to refuse.
+
+use danube_catalog::Catalog;
+use danube_catalog::change::{APPLY_STEPS_MAX, ApplySteps, Command, Outcome, StepResult};
+use danube_catalog::manifest::{self, Manifest, Options, SchemaFacts, SchemaSource};
+use danube_core::{SubjectName, WallMs};
+use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
+use std::alloc::System;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+#[global_allocator]
+static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+/// The counters are those of the process, so the tests take turns.
+static TURN: Mutex<()> = Mutex::new(());
+
+fn allocated_by(work: impl FnOnce()) -> usize {
+    let region = Region::new(COUNTING);
+    work();
+    region.change().bytes_allocated
+}
+
+fn apply(catalog: &mut Catalog, text: &str) {
+    let manifest = Manifest::read([("m.yml", text)], None, &BTreeMap::new()).expect("a manifest");
+    let options =
+        Options { prune: true, force: true, update_subscriptions: true, ..Options::default() };
+    let mut ask = |catalog: &Catalog, subject: &SubjectName, _: &SchemaSource, _| {
+        let known = catalog.subject_record(subject.as_str());
+        Ok(SchemaFacts {
+            fingerprint: "same".to_owned(),
+            references: BTreeMap::new(),
+            expects: known.map_or(0, |known| known.revision),
+            is_known: known.is_some(),
+        })
+    };
+    let plan = manifest::plan(catalog, &manifest, &options, &BTreeMap::new(), &mut ask);
+    assert!(!plan.is_refused(), "{:?}", plan.items.iter().find(|item| !item.why.is_empty()));
+    let steps: Vec<_> = plan.items.into_iter().filter_map(|item| item.step).collect();
+    for batch in steps.chunks(APPLY_STEPS_MAX) {
+        let steps =
+            ApplySteps { owner: plan.owner.clone(), by: "ann".into(), steps: batch.to_vec() };
+        let command = Command::new(steps.into(), WallMs(1));
+        catalog.admit(&command.change).expect("admitted");
+        let Ok(Outcome::StepsApplied { results }) = catalog.apply(&command) else {
+            panic!("the steps were refused");
+        };
+        assert!(results.iter().all(|result| matches!(result, StepResult::Done(_))), "{results:?}");
+    }
+}
+
+/// Manifests of each kind of object. `<...>` is repeated, with `#` as its number; `$` is 1 when
+/// the objects are created and 2 when they are updated.
+const KINDS: [&str; 9] = [
+    "namespaces: [<{name: n#, policies: {max_publish_rate: $}},>]",
+    "schemas: [<{subject: s#, type: string},>]\ntopics: [<{name: t#, schema: {subject: s#}},>]",
+    "templates: [<{pattern: '/default/p#/**', policies: {max_publish_rate: $}},>]",
+    "topics: [<{name: t#, intent: task_queue, partitions: $, subscriptions: [{name: s}]},>]",
+    "topics: [{name: t, intent: task_queue, subscriptions: \
+     [<{name: s#, failure_policy: {ack_timeout_ms: $}},>]}]",
+    "roles: [<{name: r#, permissions: [Lookup]},>]\n\
+     bindings: [<{id: b#, principal: 'user:u#-$', roles: [r#], scope: cluster},>]",
+    "bindings: [<{id: b#, principal: 'user:u$', roles: [producer], scope: topic, resource: /a/t#},>]",
+    "bindings: [<{id: b#, principal: 'user:u#', roles: [consumer], scope: namespace, resource: n$},>]",
+    "topics: [<{name: t#, intent: task_queue, dlq: shared, schedules: {s: {every: $h}}},>]",
+];
+
+fn expand(kind: &str, count: usize, version: &str) -> String {
+    let kind = kind.replace('$', version);
+    let parts = kind.split(['<', '>']).enumerate().map(|(index, part)| match index % 2 {
+        0 => part.to_owned(),
+        _ => (0..count).map(|number| part.replace('#', &number.to_string())).collect(),
+    });
+    parts.collect()
+}
+
+#[test]
+fn creating_updating_and_pruning_objects_costs_in_proportion_to_their_number() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    for kind in KINDS {
+        let cost = |count: usize| {
+            let mut catalog = Catalog::default();
+            let texts = [expand(kind, count, "1"), expand(kind, count, "2"), String::new()];
+            texts.map(|text| {
+                let bytes = allocated_by(|| apply(&mut catalog, &text));
+                assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&catalog), "{kind}");
+                bytes
+            })
+        };
+        // Eight times the objects cost 8 times as much, and a little more in deeper trees.
+        // Quadratic work would cost 64 times as much.
+        for (few, many) in cost(32).into_iter().zip(cost(256)) {
+            assert!(many < 14 * few, "{few} bytes for 32 and {many} for 256 of {kind}");
+        }
+    }
+}
+
+#[test]
+fn refusing_a_manifest_costs_no_more_as_it_grows() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    for (open, close, problems, mib_max) in [
+        ("topics: [", "]", 100, 32),
+        ("{\"topics\": [", "]}", 100, 32),
+        // The parser buffers this one, which could be a key.
+        ("topics: [[", "]]", 1, 200),
+    ] {
+        let text = format!("{open}{}{close}", "a,".repeat(2 << 20));
+        let bytes = allocated_by(|| {
+            let refused = Manifest::read([("m.yml", &*text)], None, &BTreeMap::new());
+            assert_eq!(refused.expect_err("no manifest").len(), problems, "{open}");
+        });
+        assert!(bytes < mib_max << 20, "{bytes} bytes for {open}");
+    }
+}
