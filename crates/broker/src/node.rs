@@ -11,13 +11,13 @@ use crate::clock::Clock;
 use crate::cluster::Brokers;
 use crate::cluster::drain::STALLED;
 use crate::connections::Connections;
-use crate::guard::Quotas;
+use crate::guard::{Caller, Quotas};
 use crate::metrics::Metrics;
 use crate::options::BrokerOptions;
 use crate::storage;
 use crate::storage::CUT_OFF;
 use crate::traces::Traces;
-use danube_catalog::change::{Change, Outcome, TASKS_LEVEL};
+use danube_catalog::change::{Change, Command, Outcome, TASKS_LEVEL};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
 use danube_catalog::{Catalog, Topic};
 use danube_core::intent::Persistence;
@@ -125,21 +125,43 @@ impl Node {
     /// # Errors
     /// As [`Meta::propose`].
     pub(crate) async fn change(&self, change: impl Into<Change>) -> Result<Outcome, Fault> {
-        let outcome = self.meta.propose(change, Clock::wall()).await?;
-        self.catch_up().await;
-        Ok(outcome)
+        self.propose(Command::new(change.into(), Clock::wall())).await
     }
 
-    /// The same, asked for by `by`, which the catalog's trail is to have.
+    /// The same at the request of `caller`, who is authorized for it and recorded in the catalog's trail.
     ///
     /// # Errors
-    /// As [`Meta::propose`].
+    /// As [`Caller::command`] and [`Meta::propose`].
+    pub(crate) async fn change_as(
+        &self,
+        change: impl Into<Change>,
+        caller: &Caller,
+    ) -> Result<Outcome, Fault> {
+        self.propose(caller.command(self, change.into())?.by(caller.by(""))).await
+    }
+
+    /// The same for a change that records its requester itself, and so gets no line in the trail.
+    ///
+    /// # Errors
+    /// As [`Node::change_as`].
+    pub(crate) async fn change_for(
+        &self,
+        change: impl Into<Change>,
+        caller: &Caller,
+    ) -> Result<Outcome, Fault> {
+        self.propose(caller.command(self, change.into())?).await
+    }
+
     pub(crate) async fn change_by(
         &self,
         change: impl Into<Change>,
         by: String,
     ) -> Result<Outcome, Fault> {
-        let outcome = self.meta.propose_by(change, Clock::wall(), by).await?;
+        self.propose(Command::new(change.into(), Clock::wall()).by(by)).await
+    }
+
+    async fn propose(&self, command: Command) -> Result<Outcome, Fault> {
+        let outcome = self.meta.propose_command(command).await?;
         self.catch_up().await;
         Ok(outcome)
     }

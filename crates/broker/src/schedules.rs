@@ -3,24 +3,30 @@
 //! Each topic that has some has one task, which sleeps until the next is due; the topic need not be loaded meanwhile. What this
 //! leaves to others: when that is ([`Schedule`]).
 //!
+//! A firing counts as a publish by the schedule's creator: it needs that principal's rights, and waits for its quota and for the
+//! topic's rate.
+//!
 //! Law: a firing and the note of its nominal time are one record of the topic's log. Whoever has the message has the note, after
 //! a crash or a failover too, so no time fires twice.
 
 use crate::clock::Clock;
+use crate::node::Node;
 use crate::schema::Tagged;
 use crate::topic::{Mark, TopicHandle, task_keys};
 use crate::topics::Topics;
 use bytes::Bytes;
-use danube_catalog::{AUDIT_TOPIC, Schedule, Topic};
+use danube_catalog::settings::Limit;
+use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule, Topic};
 use danube_core::delivery::ProgressRecord;
 use danube_core::delivery::records::{Keyed, TaskStep};
 use danube_core::ids::partition_of;
 use danube_core::task::{KeyHash, attribute};
-use danube_core::{Fault, ProducerId, SubscriptionId, TopicId, WallMs};
+use danube_core::{Fault, ProducerId, SubscriptionId, TopicId, TopicName, WallMs};
+use danube_wire::limit::check_message_len;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::{self, header};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -31,6 +37,8 @@ const PRODUCER: &str = "danube-schedules";
 const LOOK_MS: u64 = 10_000;
 /// Pause after a failure, in milliseconds.
 const AGAIN_MS: u64 = 1_000;
+/// Pause before a firing that exceeded a rate limit is tried again, in milliseconds.
+const THROTTLED_MS: u64 = 200;
 
 /// The topics that have a task, and how that hears of a change.
 #[derive(Default)]
@@ -49,8 +57,9 @@ pub(crate) fn follow(topics: &Arc<Topics>, topic: &Topic) {
 }
 
 async fn run(topics: Weak<Topics>, id: TopicId, mut changes: watch::Receiver<()>) {
+    let mut suspended = BTreeSet::new();
     while let Some(topics) = topics.upgrade().filter(|it| !it.stopping.is_cancelled()) {
-        let wait_ms = match fire(&topics, id).await {
+        let wait_ms = match fire(&topics, id, &mut suspended).await {
             Ok(Some(next)) => next.0.saturating_sub(Clock::wall().0).min(LOOK_MS),
             Ok(None) => {
                 let mut running = topics.schedules.0.lock();
@@ -69,8 +78,27 @@ async fn run(topics: Weak<Topics>, id: TopicId, mut changes: watch::Receiver<()>
     }
 }
 
-/// Fires what is due; answers when the next is, if anything is left to do here.
-async fn fire(topics: &Topics, id: TopicId) -> Result<Option<WallMs>, Fault> {
+/// Returns why the schedule `name` of `topic` may not fire, or `None` if it may.
+pub(crate) fn suspension(
+    node: &Node,
+    view: &Catalog,
+    topic: &TopicName,
+    name: &str,
+) -> Option<String> {
+    let security = &node.options.security;
+    security
+        .tokens
+        .as_ref()
+        .and_then(|_| view.schedule_suspension(topic, name, &security.super_admins))
+}
+
+/// Fires what is due; answers when the next is, if anything is left to do here. `suspended` has the schedules whose suspension
+/// was logged.
+async fn fire(
+    topics: &Topics,
+    id: TopicId,
+    suspended: &mut BTreeSet<String>,
+) -> Result<Option<WallMs>, Fault> {
     let view = topics.meta.view();
     let ours = view.topic_by_id(id).filter(|(name, it)| {
         it.owner == topics.meta.node() && !name.as_str().starts_with(AUDIT_TOPIC)
@@ -90,28 +118,70 @@ async fn fire(topics: &Topics, id: TopicId) -> Result<Option<WallMs>, Fault> {
         .keys()
         .filter(|key| !Mark::ALL.map(Mark::key).contains(key) && !own.contains_key(key));
     let mut notes: Vec<_> = removed.map(|key| note(*key, None)).collect();
-    let mut due = Vec::new();
-    for (key, (name, schedule)) in &own {
-        match fired.get(key).map(|last| schedule.due(last.until, now)) {
+    let (mut due, logged) = (Vec::new(), std::mem::take(suspended));
+    for (key, &(schedule_name, schedule)) in &own {
+        let Some(last) = fired.get(key) else {
             // A new one has missed nothing.
-            None => notes.push(note(*key, Some(now))),
-            Some(None) => {}
-            Some(Some(nominal)) => {
-                notes.push(note(*key, Some(nominal)));
-                due.push(message(name, schedule, nominal));
+            notes.push(note(*key, Some(now)));
+            continue;
+        };
+        if let Some(why) = suspension(topics, &view, name, schedule_name) {
+            if !logged.contains(schedule_name) {
+                tracing::warn!(topic = %name, schedule = schedule_name, "schedule is suspended: {why}; set it again to resume it");
             }
+            suspended.insert(schedule_name.clone());
+        } else if let Some(nominal) = schedule.due(last.until, now) {
+            due.push(Firing {
+                last: last.until,
+                nominal,
+                key: *key,
+                name: schedule_name,
+                schedule,
+            });
+        }
+    }
+    let mut next = own.values().filter_map(|(_, schedule)| schedule.after(now)).min();
+    if notes.is_empty() && due.is_empty() {
+        return Ok(next);
+    }
+    let handle = topics.get(name).await?;
+    if (handle.identity().id, handle.identity().epoch) != (id, topic.epoch) {
+        // Another broker has had it meanwhile, so the notes are to be read again.
+        return Ok(Some(now));
+    }
+    // Under a rate limit the schedule that has waited longest goes first, so none starves.
+    due.sort_by_key(|firing| firing.last);
+    let mut records = Vec::new();
+    for Firing { nominal, key, name, schedule, .. } in due {
+        let creator = topic.overrides.schedule_creators.get(name);
+        let creator = creator.filter(|_| topics.options.security.tokens.is_some());
+        let quota = || {
+            creator.is_none_or(|creator| {
+                topics.quotas.publish(&creator.principal, topics.clock.now(), 1).is_ok()
+            })
+        };
+        if handle.admit_scheduled(quota) {
+            notes.push(note(key, Some(nominal)));
+            records.extend(admitted(topics, &handle, &message(name, schedule, nominal)));
+        } else {
+            let again = WallMs(now.0 + THROTTLED_MS);
+            next = Some(next.map_or(again, |next| next.min(again)));
         }
     }
     if !notes.is_empty() {
-        let handle = topics.get(name).await?;
-        if (handle.identity().id, handle.identity().epoch) != (id, topic.epoch) {
-            // Another broker has had it meanwhile, so the notes are to be read again.
-            return Ok(Some(now));
-        }
-        let records = due.iter().filter_map(|message| admitted(topics, &handle, message)).collect();
         handle.append_noted(records, notes).await?;
     }
-    Ok(own.values().filter_map(|(_, schedule)| schedule.after(now)).min())
+    Ok(next)
+}
+
+/// A schedule that is due.
+struct Firing<'a> {
+    /// The nominal time for which it fired last.
+    last: WallMs,
+    nominal: WallMs,
+    key: KeyHash,
+    name: &'a str,
+    schedule: &'a Schedule,
 }
 
 fn note(key: KeyHash, fired: Option<WallMs>) -> ProgressRecord {
@@ -138,9 +208,11 @@ fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
 fn admitted(topics: &Topics, handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
     let tagged = Tagged { schema_id: None, schema_version: None, payload: &message.payload };
     let attributes = message.attributes.iter().map(|(name, value)| (&**name, &**value));
-    if let Err(fault) =
-        handle.gate().check(topics, tagged).and_then(|()| handle.admit_task(attributes))
-    {
+    let checked =
+        check_message_len(&handle.identity().name, message, handle.limit(Limit::MaxMessageSize))
+            .and_then(|()| handle.gate().check(topics, tagged))
+            .and_then(|()| handle.admit_task(attributes));
+    if let Err(fault) = checked {
         tracing::error!(%fault, schedule = message.attributes.get(attribute::SCHEDULE), "a firing is left out");
         handle.metrics().refused(fault.kind, 1);
         return None;

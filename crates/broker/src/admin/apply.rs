@@ -17,12 +17,12 @@ use danube_catalog::change::{
     Outcome, StepResult,
 };
 use danube_catalog::manifest::{
-    self, Action, Item, Manifest, Mark, Options, Plan, Problem, candidates, revision,
+    Action, Item, Manifest, Mark, Options, Plan, Problem, candidates, revision,
 };
 use danube_catalog::{Catalog, ObjectKey};
 use danube_core::{Fault, Position, TopicName};
 use danube_wire::proto::control;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) async fn call(
@@ -31,7 +31,12 @@ pub(super) async fn call(
     request: control::ApplyManifestRequest,
 ) -> Result<control::ApplyManifestResponse, Fault> {
     let options = options(context, &request, &caller)?;
-    let manifest = match parse(&request) {
+    // Reading a large manifest takes a while, which a thread that serves clients must not spend.
+    let is_dry_run = request.dry_run;
+    let parsed = tokio::task::spawn_blocking(move || parse(&request)).await;
+    let parsed =
+        parsed.map_err(|error| Fault::internal(format!("failed to read the manifest: {error}")))?;
+    let manifest = match parsed {
         Ok(manifest) => manifest,
         Err(problems) => {
             let problems = problems.into_iter().map(problem).collect();
@@ -43,7 +48,7 @@ pub(super) async fn call(
         }
     };
     options.check(&manifest)?;
-    let _turn = match request.dry_run {
+    let _turn = match is_dry_run {
         true => None,
         false => Some(context.applying.try_acquire().map_err(|_| {
             Fault::precondition(
@@ -54,24 +59,28 @@ pub(super) async fn call(
     };
     let plan = plan(context, &manifest, &options).await?;
     let refused = plan.is_refused();
-    if !request.dry_run && !refused {
+    let view = context.meta.view();
+    changes(&plan).try_for_each(|change| caller.authorize_change(context, &view, change))?;
+    if !is_dry_run && !refused {
         try_stores(context, &plan).await?;
     }
     let owner = plan.owner.clone();
     let undeclared = plan.undeclared.iter().map(ToString::to_string).collect();
-    let results = match request.dry_run || refused {
+    let results = match is_dry_run || refused {
         true => vec![End::Nothing; plan.items.len()],
-        false => carry_out(context, &manifest, &options, &plan).await,
+        false => carry_out(context, &caller, &manifest, &options, &plan).await,
     };
     let items = plan.items.into_iter().zip(results).map(|(item, done)| line(item, done)).collect();
     Ok(control::ApplyManifestResponse { owner, problems: Vec::new(), items, undeclared, refused })
 }
 
+fn changes(plan: &Plan) -> impl Iterator<Item = &Change> {
+    plan.items.iter().filter_map(|item| item.step.as_ref()).flat_map(|step| &step.changes)
+}
+
 /// Sees to it that a store or a write buffer that the plan brings can be trusted, before anything is changed.
 async fn try_stores(context: &Context, plan: &Plan) -> Result<(), Fault> {
-    let changes =
-        plan.items.iter().filter_map(|item| item.step.as_ref()).flat_map(|it| &it.changes);
-    for change in changes {
+    for change in changes(plan) {
         match change {
             Change::ConfigureStorage(ConfigureStorage { storage, .. }) => {
                 if let Some(storage) = storage {
@@ -124,19 +133,9 @@ fn options(
 }
 
 fn parse(request: &control::ApplyManifestRequest) -> Result<Manifest, Vec<Problem>> {
-    let mut documents = Vec::new();
-    let mut problems = Vec::new();
-    for file in &request.files {
-        match manifest::read(&file.name, &file.text) {
-            Ok(read) => documents.extend(read),
-            Err(problem) => problems.push(problem),
-        }
-    }
-    if !problems.is_empty() {
-        return Err(problems);
-    }
-    let files: BTreeMap<String, String> = request.definitions.clone().into_iter().collect();
-    Manifest::parse(&documents, request.owner.as_deref(), &files)
+    let files = request.files.iter().map(|file| (file.name.as_str(), file.text.as_str()));
+    let definitions: BTreeMap<String, String> = request.definitions.clone().into_iter().collect();
+    Manifest::read(files, request.owner.as_deref(), &definitions)
 }
 
 fn problem(problem: Problem) -> control::ManifestProblem {
@@ -249,6 +248,7 @@ fn tell<const N: usize>(found: [(u64, &str); N]) -> Option<String> {
 /// Proposes the steps in order, some at a time; by item, what became of it.
 async fn carry_out(
     context: &Arc<Context>,
+    caller: &Caller,
     manifest: &Manifest,
     options: &Options,
     plan: &Plan,
@@ -260,16 +260,17 @@ async fn carry_out(
         .enumerate()
         .filter_map(|(index, item)| Some((index, item.step.as_ref()?, item.start)))
         .collect();
-    let mut failed = false;
+    let (mut failed, replaced, mut unchanged) = (false, plan.replaced(), BTreeSet::new());
     for batch in work.chunks(APPLY_STEPS_MAX) {
         if failed {
             batch.iter().for_each(|(index, ..)| results[*index] = End::Skipped);
             continue;
         }
-        let ends = propose(context, plan, options, batch).await;
+        let ends = propose(context, caller, &plan.owner, &replaced, batch).await;
         for ((index, step, _), end) in batch.iter().zip(ends) {
             let is_met = end == End::Conflict && !failed;
-            let is_done = is_met && is_done_meanwhile(context, manifest, options, step).await;
+            let is_done =
+                is_met && is_done_meanwhile(context, manifest, options, step, &mut unchanged).await;
             results[*index] = if is_done { End::Done } else { end };
             failed |= results[*index] != End::Done;
         }
@@ -281,22 +282,24 @@ async fn carry_out(
 /// Proposes one batch of steps.
 async fn propose(
     context: &Arc<Context>,
-    plan: &Plan,
-    options: &Options,
+    caller: &Caller,
+    owner: &str,
+    replaced: &BTreeSet<&TopicName>,
     batch: &[(usize, &ApplyStep, Option<Position>)],
 ) -> Vec<End> {
     let mut steps = Vec::with_capacity(batch.len());
     for (_, step, start) in batch {
         let mut step = (*step).clone();
         // A topic that is made anew has nothing yet, whatever its predecessor has.
-        let is_of_replaced = plan.replaces(&step.object);
+        let is_of_replaced =
+            matches!(&step.object, ObjectKey::Subscription(topic, _) if replaced.contains(topic));
         if !is_of_replaced && let Err(fault) = fill_starts(context, &mut step, *start).await {
             return vec![End::Failed(fault.message); batch.len()];
         }
         steps.push(step);
     }
-    let change = ApplySteps { owner: plan.owner.clone(), by: options.by.clone(), steps };
-    match context.change(change).await {
+    let change = ApplySteps { owner: owner.to_owned(), by: caller.by(""), steps };
+    match context.change_for(change, caller).await {
         Ok(Outcome::StepsApplied { results }) => {
             let ends = results.iter().map(|result| match result {
                 StepResult::Done(_) => End::Done,
@@ -334,16 +337,21 @@ async fn fill_starts(
 }
 
 /// Whether the object is by now as the manifest declares it, because somebody else did the same.
+/// `unchanged` has the objects that the last new plan found so, which saves a plan for each of them.
 async fn is_done_meanwhile(
     context: &Arc<Context>,
     manifest: &Manifest,
     options: &Options,
     step: &ApplyStep,
+    unchanged: &mut BTreeSet<ObjectKey>,
 ) -> bool {
     if step.record.is_none() {
         return revision(&context.meta.view(), &step.object).is_none();
     }
-    let Ok(again) = plan(context, manifest, options).await else { return false };
-    let mut items = again.items.iter();
-    items.any(|item| item.object == step.object && item.action == Action::Unchanged)
+    if !unchanged.contains(&step.object) {
+        let Ok(again) = plan(context, manifest, options).await else { return false };
+        let items = again.items.into_iter().filter(|item| item.action == Action::Unchanged);
+        *unchanged = items.map(|item| item.object).collect();
+    }
+    unchanged.contains(&step.object)
 }

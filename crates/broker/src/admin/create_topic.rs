@@ -110,7 +110,7 @@ pub(super) async fn with_intent(
     if level.is_some() {
         let set = TopicOverrides { persistence: level, ..TopicOverrides::default() };
         let change = ConfigureTopic { topic: name, set, clear: Vec::new() };
-        context.change_by(change, caller.by("")).await?;
+        context.change_as(change, &caller).await?;
     }
     Ok(control::CreateTopicResponse { topics })
 }
@@ -121,18 +121,8 @@ async fn create(
     caller: &Caller,
     change: CreateTopic,
 ) -> Result<Vec<String>, Fault> {
-    if let Some(subject) = change.schema_subject.as_deref()
-        && context.meta.view().subject(subject).is_none()
-    {
-        return Err(Fault::not_found(format!(
-            "topic `{}` cannot be created: schema subject `{}` not found; register a version of it \
-             first",
-            change.name,
-            subject.escape_debug()
-        )));
-    }
     let change = Change::CreateTopic(change);
-    let outcome = context.change_by(change, caller.by("")).await?;
+    let outcome = context.change_as(change, caller).await?;
     let Outcome::TopicCreated { created, dead_letter } = outcome else { return Ok(Vec::new()) };
     let made: Vec<String> =
         created.iter().chain(&dead_letter).map(|topic| topic.name.to_string()).collect();

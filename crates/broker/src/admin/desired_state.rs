@@ -3,6 +3,7 @@
 use super::apply;
 use crate::context::Context;
 use crate::guard::Caller;
+use danube_catalog::manifest::PROBLEMS_MAX;
 use danube_core::Fault;
 use danube_wire::proto::control::{
     ApplyManifestRequest, ApplyManifestResponse, ManifestFile, PlanItem,
@@ -63,7 +64,7 @@ fn accepted(answer: ApplyManifestResponse) -> Result<ApplyManifestResponse, Faul
         return Err(Fault::invalid(format!("the manifest cannot be applied: {problems}")));
     }
     if answer.refused {
-        let held = answer.items.iter().filter(|item| !item.why.is_empty());
+        let held = answer.items.iter().filter(|item| !item.why.is_empty()).take(PROBLEMS_MAX);
         let held = held.map(|item| format!("{} `{}`: {}", item.kind, item.name, item.why));
         let held = held.collect::<Vec<_>>().join("; ");
         return Err(Fault::precondition(format!("nothing was changed: {held}")));

@@ -120,10 +120,10 @@ impl TopicAdmin for Admin {
     attributed!("TopicAdmin", set_subscription_dispatch_config, subscriptions::set_dispatch, proto::SetSubscriptionDispatchConfigRequest => proto::SubscriptionResponse);
     unary!("TopicAdmin", get_subscription_dispatch_config, subscriptions::get_dispatch, proto::GetSubscriptionDispatchConfigRequest => proto::GetSubscriptionDispatchConfigResponse);
     attributed!("TopicAdmin", update_topic_storage_mode, storage::topic_mode, proto::UpdateTopicStorageModeRequest => proto::TopicResponse);
-    unary!("TopicAdmin", peek_messages, peek_messages::compatible, proto::PeekMessagesRequest => proto::PeekMessagesResponse);
+    attributed!("TopicAdmin", peek_messages, peek_messages::compatible, proto::PeekMessagesRequest => proto::PeekMessagesResponse);
     unary!("TopicAdmin", get_topic_time_range, sample::time_range, proto::TopicRequest => proto::TopicTimeRangeResponse);
-    unary!("TopicAdmin", sample_topic_json, sample::json, proto::SampleTopicJsonRequest => proto::SampleTopicJsonResponse);
-    unary!("TopicAdmin", infer_topic_schema, sample::schema, proto::InferTopicSchemaRequest => proto::InferTopicSchemaResponse);
+    attributed!("TopicAdmin", sample_topic_json, sample::json, proto::SampleTopicJsonRequest => proto::SampleTopicJsonResponse);
+    attributed!("TopicAdmin", infer_topic_schema, sample::schema, proto::InferTopicSchemaRequest => proto::InferTopicSchemaResponse);
     unary!("TopicAdmin", explain_consumer_stall, explain_stall::call, proto::ExplainConsumerStallRequest => proto::ExplainConsumerStallResponse);
     attributed!("TopicAdmin", branch_topic, branch_topic::call, proto::BranchTopicRequest => proto::BranchTopicResponse);
     unary!("TopicAdmin", seek_subscription, seek_subscription::compatible, proto::SeekSubscriptionRequest => proto::SeekSubscriptionResponse);
@@ -149,7 +149,7 @@ impl Control for Admin {
     unary!("Control", describe_topic, describe_topic::whole, control::DescribeTopicRequest => control::DescribeTopicResponse);
     unary!("Control", get_document, documents::get, control::GetDocumentRequest => control::GetDocumentResponse);
     unary!("Control", list_documents, documents::list, control::ListDocumentsRequest => control::ListDocumentsResponse);
-    unary!("Control", peek_messages, peek_messages::call, control::PeekMessagesRequest => control::PeekMessagesResponse);
+    attributed!("Control", peek_messages, peek_messages::call, control::PeekMessagesRequest => control::PeekMessagesResponse);
     unary!("Control", seek_subscription, seek_subscription::call, control::SeekSubscriptionRequest => control::SeekSubscriptionResponse);
     unary!("Control", purge_topic, purge_topic::call, control::PurgeTopicRequest => control::PurgeTopicResponse);
     gathered!("Control", list_topics, overview::list::call, control::ListTopicsRequest => control::ListTopicsResponse, overview::merge::as_it_is, overview::merge::topics);

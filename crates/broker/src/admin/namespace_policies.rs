@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::guard::Caller;
 use danube_catalog::change::SetNamespacePolicies;
-use danube_catalog::settings::{LIMITS, Limit, Limits, Origin, Setting};
+use danube_catalog::settings::{LIMITS, Limit, Limits, Setting};
 use danube_core::{Fault, NamespaceName};
 use danube_wire::proto::control;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) async fn set(
         set: request.set.into_iter().map(named).collect::<Result<Limits, Fault>>()?,
         clear: request.clear.iter().map(|name| Limit::parse(name)).collect::<Result<_, Fault>>()?,
     };
-    context.change_by(change, caller.by("")).await?;
+    context.change_as(change, &caller).await?;
     tracing::info!(%namespace, "policies set");
     Ok(answer(context, &namespace))
 }
@@ -51,14 +51,6 @@ fn answer(context: &Context, namespace: &NamespaceName) -> control::GetNamespace
 /// What holds for a topic of the namespace that sets nothing itself.
 pub(super) fn effective(context: &Context, name: &NamespaceName) -> Vec<(Limit, Setting<u32>)> {
     let view = context.meta.view();
-    let set = view.namespace(name).map(|known| known.policies.clone()).unwrap_or_default();
-    let defaults = &context.defaults;
-    let holds = |limit: Limit| {
-        let (value, origin) = match set.get(limit) {
-            Some(value) => (value, Origin::NamespacePolicy),
-            None => (defaults.limits.get(limit).unwrap_or(0), Origin::BrokerDefault),
-        };
-        Setting { value: defaults.capped(limit, value), origin }
-    };
+    let holds = |limit| view.namespace_policy(name, limit, &context.defaults);
     LIMITS.into_iter().map(|limit| (limit, holds(limit))).collect()
 }

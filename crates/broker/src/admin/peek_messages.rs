@@ -4,6 +4,7 @@
 //! Law: an answer is bounded in messages and bytes; what does not fit is said to be there.
 
 use crate::context::Context;
+use crate::guard::Caller;
 use crate::scan;
 use crate::schema;
 use danube_catalog as catalog;
@@ -21,6 +22,7 @@ const BYTES_MAX: usize = 8 << 20;
 
 pub(super) async fn call(
     context: &Arc<Context>,
+    caller: Caller,
     request: control::PeekMessagesRequest,
 ) -> Result<control::PeekMessagesResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
@@ -37,12 +39,13 @@ pub(super) async fn call(
             "topic `{name}` has no subscription `{subscription}`; `danube ctl topics subscriptions \
              {name}` shows what it has"
         ))),
-        _ => schema::control::decode(context, merge(heads, request.limit as usize)).await,
+        _ => schema::control::decode(context, &caller, merge(heads, request.limit as usize)).await,
     }
 }
 
 pub(super) async fn compatible(
     context: &Arc<Context>,
+    caller: Caller,
     request: proto::PeekMessagesRequest,
 ) -> Result<proto::PeekMessagesResponse, Fault> {
     let whole = control::PeekMessagesRequest {
@@ -51,7 +54,7 @@ pub(super) async fn compatible(
         limit: request.count,
         ..control::PeekMessagesRequest::default()
     };
-    let messages = call(context, whole).await?.messages.into_iter();
+    let messages = call(context, caller, whole).await?.messages.into_iter();
     let messages = messages.map(|message| proto::PeekedMessage {
         offset: message.offset,
         publish_time: message.publish_time,

@@ -9,7 +9,7 @@
 //! for one of its letters, also when the replay is cut short and goes on later.
 //!
 //! Who asks for a replay has rights on the topic whose letters they are, and needs some on the topic that keeps
-//! them and on each that they go to: a letter that says where it came from gives none.
+//! them (`ReadPayload`) and on each that they go to (`Produce`): a letter that says where it came from gives none.
 //!
 //! Law: a letter is noted after its copy is as durable as its new topic promises, never before.
 //! Cut short at any point, at most the batch at hand is published twice.
@@ -32,6 +32,7 @@ use danube_wire::proto::{control, danube_admin as proto};
 use danube_wire::record::{self, Record, header};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Dead letters of one batch, and their bytes, apart from the first.
@@ -39,6 +40,8 @@ const BATCH_LEN_MAX: u32 = 100;
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Dead letters that one call looks at.
 const SCAN_LEN_MAX: u64 = 10_000;
+/// Longest wait for the caller's publish quota, in milliseconds.
+const QUOTA_WAIT_MS_MAX: u64 = 2_000;
 /// Records and bytes of one read.
 const READ: ReadLimit = ReadLimit { records_max: 256, bytes_max: 1 << 20 };
 /// Whose progress the replayed letters are.
@@ -190,6 +193,9 @@ impl Plan {
             None => view.letters_of(&name, subscription.as_ref()),
         };
         caller.check(context, Permission::ManageTopic, &letters)?;
+        if !request.discard {
+            caller.check(context, Permission::ReadPayload, &letters)?;
+        }
         let origin = (letters != name).then(|| name.base());
         let Some(topic) = view.topic(&letters) else {
             // Says that there is none, or else it is the name of several.
@@ -217,6 +223,9 @@ impl Plan {
             ));
         }
         let payload = request.payload.map(Bytes::from);
+        let quota =
+            context.quotas.publish_rate().filter(|_| caller.token().is_some() && !request.dry_run);
+        let batch_len_max = quota.map_or(BATCH_LEN_MAX, |rate| rate.min(BATCH_LEN_MAX));
         Ok(Plan {
             caller,
             discard: request.discard,
@@ -229,7 +238,7 @@ impl Plan {
             origin,
             subscription,
             filters: request.filters.into_iter().collect(),
-            limit: request.limit.clamp(1, BATCH_LEN_MAX) as usize,
+            limit: request.limit.clamp(1, batch_len_max) as usize,
             from: request.from.map(Offset),
             end: request.end.map(Offset),
             dry_run: request.dry_run,
@@ -255,6 +264,7 @@ impl Plan {
             }
         };
         if !self.dry_run {
+            self.take_quota(&context, &batch.letters).await?;
             self.publish(&context, &mut batch.letters).await;
             self.note(&context, &batch).await?;
         }
@@ -397,6 +407,18 @@ impl Plan {
         }
     }
 
+    /// Counts the batch against the caller's publish quota. A batch is at most one second's worth,
+    /// so the replay waits for the quota and is refused only if the caller overdraws it elsewhere.
+    async fn take_quota(&self, context: &Context, letters: &[Letter]) -> Result<(), Fault> {
+        let count = letters.iter().filter(|letter| letter.publish.is_some()).count() as u64;
+        let Some(who) = self.caller.token().filter(|_| count > 0) else { return Ok(()) };
+        let wait_ms = context.quotas.publish_wait_ms(&who.principal, context.clock.now());
+        if (1..=QUOTA_WAIT_MS_MAX).contains(&wait_ms) {
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+        context.quotas.publish(&who.principal, context.clock.now(), count)
+    }
+
     /// Publishes the batch in its order and waits for all of it.
     async fn publish(&self, context: &Arc<Context>, letters: &mut [Letter]) {
         let (view, node) = (context.meta.view(), context.meta.node());
@@ -494,7 +516,7 @@ impl Letter {
         let mut replayed = Replayed::of(&record, &plan.letters, offset);
         if let Some(payload) = plan.only.as_ref().and_then(|only| only.payload.clone()) {
             replayed.message.payload = payload;
-            replayed.is_fixed = true;
+            replayed.is_unchecked = true;
         }
         told.key = record.routing_key().map(str::to_owned);
         told.subscription = owned(header::ORIGINAL_SUBSCRIPTION);
@@ -505,6 +527,9 @@ impl Letter {
         }
         match plan.target(context, &record, offset) {
             Ok(to) => {
+                let origin =
+                    owned(header::ORIGINAL_TOPIC).and_then(|name| TopicName::parse(&name).ok());
+                replayed.is_unchecked |= origin.is_none_or(|origin| origin.base() != to.base());
                 told.to = to.to_string();
                 Some(Letter { told, publish: Some((to, replayed)) })
             }
@@ -520,7 +545,7 @@ impl Letter {
         let Some((to, replayed)) = &self.publish else { return Ok(()) };
         let topic = context.topics.known(to)?;
         let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
-        let (producer, is_edited) = (Some(PRODUCER.to_owned()), replayed.is_fixed);
+        let (producer, is_edited) = (Some(PRODUCER.to_owned()), replayed.is_unchecked);
         let copies = Copies { topic: topic.0, records: vec![record], producer, is_edited };
         copies::publish(context, copies).await
     }
@@ -530,8 +555,8 @@ impl Letter {
 struct Replayed {
     message: danube_wire::proto::danube::StreamMessage,
     count: u32,
-    /// Whether its payload is not what its producer gave it.
-    is_fixed: bool,
+    /// Whether its target has not accepted this payload before: it was edited, or goes to another topic.
+    is_unchecked: bool,
 }
 
 impl Replayed {
@@ -551,7 +576,7 @@ impl Replayed {
         if let Some(subscription) = attributes.get(header::ORIGINAL_SUBSCRIPTION).cloned() {
             attributes.insert(header::REPLAYED_SUBSCRIPTION.to_owned(), subscription);
         }
-        Replayed { message, count, is_fixed: false }
+        Replayed { message, count, is_unchecked: false }
     }
 }
 

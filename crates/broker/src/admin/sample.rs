@@ -3,6 +3,7 @@
 
 use super::peek_messages::latest;
 use crate::context::Context;
+use crate::guard::Caller;
 use crate::scan;
 use crate::schema::control::{documents, infer};
 use danube_core::{Fault, Offset, TopicName};
@@ -18,23 +19,25 @@ const MESSAGES_MAX: u32 = 500;
 
 pub(super) async fn json(
     context: &Arc<Context>,
+    caller: Caller,
     request: proto::SampleTopicJsonRequest,
 ) -> Result<proto::SampleTopicJsonResponse, Fault> {
     let name = TopicName::parse(&request.topic)?;
     let messages = latest(context, &name, count(&name, request.count, SHOWN)?).await?;
-    let json_samples = documents(&context.schemas, messages).await?;
+    let json_samples = documents(&context.schemas, &caller, messages).await?;
     Ok(proto::SampleTopicJsonResponse { topic: request.topic, json_samples })
 }
 
 pub(super) async fn schema(
     context: &Arc<Context>,
+    caller: Caller,
     request: proto::InferTopicSchemaRequest,
 ) -> Result<proto::InferTopicSchemaResponse, Fault> {
     let name = TopicName::parse(&request.topic)?;
     let count = count(&name, request.sample_size, INFERRED_FROM)?;
     let messages = latest(context, &name, count).await?;
     let sampled = messages.messages.len();
-    let found = documents(&context.schemas, messages).await?;
+    let found = documents(&context.schemas, &caller, messages).await?;
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     Ok(proto::InferTopicSchemaResponse {
         topic: request.topic,

@@ -11,6 +11,7 @@ use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_catalog::change::{CreateBinding, CreateRole, DeleteBinding, DeleteRole, RevokeSubject};
 use danube_catalog::security::{Binding, Place, Principal, PrincipalKind, Scope};
+use danube_catalog::time_limits::check_duration;
 use danube_core::name::{PrincipalName, RoleName};
 use danube_core::{Fault, WallMs};
 use danube_wire::proto::{control, danube_admin as proto};
@@ -27,7 +28,7 @@ pub(super) async fn create_role(
 ) -> Result<proto::CreateRoleResponse, Fault> {
     let role = rights::role(request.role.as_ref())?;
     let super_admins = context.options.security.super_admins.clone();
-    context.change_by(CreateRole { role, super_admins }, caller.by("")).await?;
+    context.change_as(CreateRole { role, super_admins }, &caller).await?;
     Ok(proto::CreateRoleResponse { success: true })
 }
 
@@ -36,7 +37,7 @@ pub(super) async fn get_role(
     request: proto::GetRoleRequest,
 ) -> Result<proto::GetRoleResponse, Fault> {
     let name = RoleName::parse(&request.name)?;
-    let role = context.meta.view().roles().find(|role| role.name == name).ok_or_else(|| {
+    let role = context.meta.view().role(&name).ok_or_else(|| {
         Fault::not_found(format!(
             "role `{name}` does not exist; `danube ctl security roles list` shows those that do"
         ))
@@ -58,7 +59,7 @@ pub(super) async fn delete_role(
     request: proto::DeleteRoleRequest,
 ) -> Result<proto::DeleteRoleResponse, Fault> {
     let role = RoleName::parse(&request.name)?;
-    context.change_by(DeleteRole { role }, caller.by("")).await?;
+    context.change_as(DeleteRole { role }, &caller).await?;
     Ok(proto::DeleteRoleResponse { success: true })
 }
 
@@ -68,7 +69,7 @@ pub(super) async fn create_binding(
     request: proto::CreateBindingRequest,
 ) -> Result<proto::CreateBindingResponse, Fault> {
     let binding = rights::binding(request.binding.as_ref())?;
-    context.change_by(CreateBinding { binding }, caller.by("")).await?;
+    context.change_as(CreateBinding { binding }, &caller).await?;
     Ok(proto::CreateBindingResponse { success: true })
 }
 
@@ -112,7 +113,7 @@ pub(super) async fn delete_binding(
 ) -> Result<proto::DeleteBindingResponse, Fault> {
     let binding = rights::key(&request.scope, &request.resource_name, &request.binding_id)?;
     let super_admins = context.options.security.super_admins.clone();
-    context.change_by(DeleteBinding { binding, super_admins }, caller.by("")).await?;
+    context.change_as(DeleteBinding { binding, super_admins }, &caller).await?;
     Ok(proto::DeleteBindingResponse { success: true })
 }
 
@@ -133,6 +134,7 @@ pub(super) async fn issue_token(
     };
     let principal = rights::principal(kind, &request.subject)?;
     let ttl_s = if request.ttl_seconds == 0 { TTL_S } else { request.ttl_seconds };
+    check_duration("ttl", ttl_s.saturating_mul(SECOND_MS))?;
     let now = Clock::wall();
     // One of the second in which the others were revoked would be taken for one of them.
     let view = context.meta.view();
@@ -158,7 +160,7 @@ pub(super) async fn revoke_token(
     let message =
         format!("all tokens that `{subject}` has are refused from now on; new ones are not");
     let super_admins = context.options.security.super_admins.clone();
-    context.change_by(RevokeSubject { subject, super_admins }, caller.by("")).await?;
+    context.change_as(RevokeSubject { subject, super_admins }, &caller).await?;
     Ok(proto::RevokeTokenResponse { success: true, message })
 }
 

@@ -9,9 +9,10 @@ use crate::schema::Tagged;
 use crate::topic::TopicHandle;
 use crate::topics::Topics;
 use bytes::Bytes;
+use danube_catalog::is_audit_topic;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
-use danube_core::{Fault, ProducerId, TopicId};
+use danube_core::{Fault, ProducerId, TopicId, TopicName};
 use danube_wire::peer::{Copies, Letter, PUBLISH};
 use danube_wire::record::Record;
 
@@ -29,6 +30,7 @@ pub(super) async fn take(topics: &Topics, copies: Copies) -> Result<(), Fault> {
     let id = TopicId(copies.topic);
     let deleted = || Fault::not_found(format!("topic number {id} was deleted"));
     let handle = topics.get_by_id(id).await?.ok_or_else(deleted)?;
+    check_target(&handle.identity().name)?;
     for stored in &copies.records {
         let record = Record::parse(Bytes::clone(stored));
         let record = record.map_err(|error| Fault::invalid(error.to_string()))?;
@@ -41,7 +43,17 @@ pub(super) async fn take(topics: &Topics, copies: Copies) -> Result<(), Fault> {
     handle.publish(topics, producer, name, &copies.records).await.map(drop)
 }
 
-/// Holds a payload that somebody has just written against the topic.
+/// Refuses an audit log as the target of copies. Earlier versions could store one as a dead-letter topic.
+pub(crate) fn check_target(name: &TopicName) -> Result<(), Fault> {
+    if is_audit_topic(name) {
+        return Err(Fault::precondition(format!(
+            "`{name}` is an audit log and takes no dead letters or replays; name another topic"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks a payload that is new to the topic against its schema and size limit.
 fn check(topics: &Topics, handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
     let (schema_id, schema_version) = (record.schema_id(), record.schema_version());
     let payload = &record.payload();
@@ -49,7 +61,7 @@ fn check(topics: &Topics, handle: &TopicHandle, record: &Record) -> Result<(), F
     let len_max = handle.limit(Limit::MaxMessageSize);
     if len_max > 0 && payload.len() > len_max as usize {
         return Err(Fault::invalid(format!(
-            "its new payload has {} bytes; topic `{}` takes at most {len_max}",
+            "its payload has {} bytes; topic `{}` takes at most {len_max}",
             payload.len(),
             handle.identity().name
         )));

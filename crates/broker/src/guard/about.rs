@@ -38,6 +38,13 @@ pub(crate) enum About {
     Subject(SubjectName),
     /// Who may do what, in the words that the audit log is to have. That concerns the whole cluster.
     Rights(String),
+    /// An object that the request gives by a number. A refusal repeats the number and not the name,
+    /// which may be another tenant's.
+    Numbered {
+        kind: &'static str,
+        id: u64,
+        found: Box<About>,
+    },
     /// It names nothing that is there, or many things: what the answer says of them is up to the call.
     Unknown,
 }
@@ -50,7 +57,24 @@ impl About {
             About::Namespace(name) => Some(Target::Namespace(name)),
             About::Topic(name) => Some(Target::Topic(name)),
             About::Subject(name) => Some(Target::Subject(name)),
+            About::Numbered { found, .. } => found.target(),
             About::Unknown => None,
+        }
+    }
+
+    /// Returns the object that a number stands for, or else this one.
+    pub(super) fn resolved(&self) -> &About {
+        match self {
+            About::Numbered { found, .. } => found,
+            named => named,
+        }
+    }
+
+    /// Describes the object with no more than the request has said of it.
+    pub(super) fn as_requested(&self) -> String {
+        match self {
+            About::Numbered { kind, id, .. } => format!("{kind} `{id}`"),
+            named => named.to_string(),
         }
     }
 }
@@ -87,6 +111,7 @@ impl fmt::Display for About {
             About::Namespace(name) => write!(f, "namespace `{name}`"),
             About::Topic(name) => write!(f, "topic `{name}`"),
             About::Subject(name) => write!(f, "schema subject `{name}`"),
+            About::Numbered { found, .. } => found.fmt(f),
             About::Unknown => f.write_str("anything"),
         }
     }
@@ -134,14 +159,19 @@ fn tokens(subject: &str) -> Result<About, Fault> {
     Ok(About::Rights(format!("tokens of `{}`", PrincipalName::parse(subject)?)))
 }
 
-fn topic_with(view: &Catalog, id: Option<TopicId>) -> Result<About, Fault> {
-    let known = id.and_then(|id| view.topic_by_id(id));
-    Ok(known.map_or(About::Unknown, |(name, _)| About::Topic(name.clone())))
+/// The topic of the producer or consumer with the number `id`.
+fn topic_with(view: &Catalog, id: u64, topic: Option<TopicId>) -> Result<About, Fault> {
+    let known = topic.and_then(|topic| view.topic_by_id(topic));
+    // A client whose topic was deleted has to be let in to learn of that.
+    let found = known.map_or(About::Unknown, |(name, _)| About::Topic(name.clone()));
+    Ok(About::Numbered { kind: "the topic of client", id, found: Box::new(found) })
 }
 
 fn schema_with(view: &Catalog, id: u64) -> Result<About, Fault> {
     let known = view.subject_by_id(SchemaId(id));
-    Ok(known.map_or(About::Unknown, |(name, _)| About::Subject(name.clone())))
+    // Only a caller with rights on all subjects learns that an id is unused.
+    let found = known.map_or(About::Cluster, |(name, _)| About::Subject(name.clone()));
+    Ok(About::Numbered { kind: "schema id", id, found: Box::new(found) })
 }
 
 fn sent(id: Option<&danube::MsgId>) -> Result<About, Fault> {
@@ -217,14 +247,16 @@ names! {
     danube::ProducerRequest: |it, _| topic(&it.topic_name);
     danube::StreamMessage: |it, _| sent(it.msg_id.as_ref());
     danube::ConsumerRequest: |it, _| topic(&it.topic_name);
-    danube::ReceiveRequest: |it, view| topic_with(view, ConsumerId(it.consumer_id).topic());
+    danube::ReceiveRequest: |it, view| {
+        topic_with(view, it.consumer_id, ConsumerId(it.consumer_id).topic())
+    };
     danube::AckRequest: |it, _| sent(it.msg_id.as_ref());
     danube::NackRequest: |it, _| sent(it.msg_id.as_ref());
     danube::ExtendVisibilityRequest: |it, _| sent(it.msg_id.as_ref());
     danube::ReportProgressRequest: |it, _| sent(it.msg_id.as_ref());
     danube::CancelTaskTreeRequest: |it, _| topic(&it.topic_name);
     danube::TopicLookupRequest: |it, _| topic(&it.topic);
-    danube::HealthCheckRequest: |it, view| topic_with(view, match it.client() {
+    danube::HealthCheckRequest: |it, view| topic_with(view, it.id, match it.client() {
         ClientType::Producer => ProducerId(it.id).topic(),
         ClientType::Consumer => ConsumerId(it.id).topic(),
     });

@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::peer::{Connection, Peer};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, TopicName};
+use danube_core::{Fault, NamespaceName, TopicName};
 use danube_keys::TokenOf;
 use danube_wire::peer::CLIENT_CONNECTION;
 use tonic::Request;
@@ -74,6 +74,19 @@ impl Caller {
     pub(crate) fn sees(&self, node: &Node, view: &Catalog, topic: &TopicName) -> bool {
         let about = || About::Topic(topic.clone());
         self.who.as_ref().is_none_or(|who| node.may(view, who, Permission::Lookup, &about()))
+    }
+
+    /// Returns whether a response may reveal that `namespace` exists.
+    pub(crate) fn sees_namespace(
+        &self,
+        node: &Node,
+        view: &Catalog,
+        namespace: &NamespaceName,
+    ) -> bool {
+        let sees = |who: &TokenOf| {
+            node.is_super_admin(who) || view.may_see_namespace(&who.principal, namespace)
+        };
+        self.who.as_ref().is_none_or(sees)
     }
 
     /// Lets them do what the call needs besides, where that shows only once it has begun.

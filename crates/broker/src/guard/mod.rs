@@ -9,6 +9,7 @@
 
 mod about;
 mod caller;
+mod changes;
 mod pass;
 mod quota;
 #[cfg(test)]
@@ -230,8 +231,8 @@ pub(crate) fn topic_of(request: &impl Names, view: &Catalog) -> Option<TopicName
 
 /// The topic that a request names.
 pub(crate) fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
-    match request.about(view) {
-        Ok(About::Topic(name)) => Some(name),
+    match request.about(view).ok()?.resolved() {
+        About::Topic(name) => Some(name.clone()),
         _ => None,
     }
 }
@@ -300,6 +301,10 @@ impl Node {
         Ok(())
     }
 
+    fn is_super_admin(&self, who: &TokenOf) -> bool {
+        self.options.security.super_admins.contains(&who.subject)
+    }
+
     /// Whether `who` may do what needs `permission`.
     pub(crate) fn may(
         &self,
@@ -308,7 +313,7 @@ impl Node {
         permission: Permission,
         about: &About,
     ) -> bool {
-        self.options.security.super_admins.contains(&who.subject)
+        self.is_super_admin(who)
             || match about.target() {
                 Some(target) => view.allows(&who.principal, permission, target),
                 None => view.allows_somewhere(&who.principal, permission),
@@ -332,7 +337,7 @@ impl Node {
         if self.may(view, who, permission, about) {
             return Ok(());
         }
-        let (who, needed) = (&who.principal, permission.as_str());
+        let (who, needed, about) = (&who.principal, permission.as_str(), about.as_requested());
         Err(Fault::new(
             FaultKind::Denied,
             format!(

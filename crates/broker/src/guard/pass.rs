@@ -43,6 +43,11 @@ impl Pass {
         fault
     }
 
+    /// Returns the token of the stream; `None` on a broker without authentication.
+    pub(crate) fn token(&self) -> Option<&TokenOf> {
+        self.who.as_ref()
+    }
+
     /// Whether anybody is asked for anything.
     pub(crate) fn is_checked(&self) -> bool {
         self.who.is_some()

@@ -86,6 +86,16 @@ impl Quotas {
             ))),
         })
     }
+
+    /// Returns how many messages a principal may publish in one second; `None` without a limit.
+    pub(crate) fn publish_rate(&self) -> Option<u32> {
+        Some(self.quota.max_publish_rate).filter(|max| *max > 0)
+    }
+
+    /// Returns how many milliseconds after `now` the next message of `who` is within its quota.
+    pub(crate) fn publish_wait_ms(&self, who: &Principal, now: Tick) -> u64 {
+        self.with(who, |used| used.publishes.wait_ms(now))
+    }
 }
 
 /// A connection that counts.

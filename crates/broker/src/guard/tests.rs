@@ -1,8 +1,11 @@
 //! Every call of the table by those who may not make it and by who may, and the end of open streams.
 
+mod limits;
+mod tenants;
+
 use crate::broker::Broker;
 use crate::clock::Clock;
-use crate::options::{BrokerOptions, SecurityOptions};
+use crate::options::{BrokerOptions, Quota, SecurityOptions};
 use axum::http::{HeaderValue, Method, Request, Version, header};
 use danube_catalog::AUDIT_TOPIC;
 use danube_catalog::access::{CALLS, Permission, Resource};
@@ -64,11 +67,16 @@ fn with<T>(authorization: &str, message: T) -> tonic::Request<T> {
 
 impl House {
     async fn open() -> House {
+        House::with_quota(Quota::default()).await
+    }
+
+    async fn with_quota(quota: Quota) -> House {
         let dir = tempfile::tempdir().expect("a directory");
         let key = TokenKey::new(&vec![7; 32].into()).expect("long enough");
         let super_admins = vec![principal("root").name];
         let tokens = Some(key.clone());
-        let security = SecurityOptions { tokens, super_admins, ..SecurityOptions::default() };
+        let security =
+            SecurityOptions { tokens, super_admins, quota, ..SecurityOptions::default() };
         let options = BrokerOptions { security, ..BrokerOptions::local(dir.path()) };
         let broker = Broker::start(options, |_| {}).await.expect("starts");
         let url = format!("http://{}", broker.addresses().broker);

@@ -24,9 +24,13 @@ pub(super) async fn call(
     let name = super::producer_name(&request.producer_name)?;
     // Before the topic is made, so that a refused producer leaves nothing behind.
     let choice = match &request.schema_ref {
-        Some(wish) => {
-            Some(schema::choose(context, &topic, &wish.subject, wish.version_ref.into())?)
-        }
+        Some(wish) => Some(schema::choose_for(
+            context,
+            caller.token(),
+            &topic,
+            &wish.subject,
+            wish.version_ref.into(),
+        )?),
         None => None,
     };
     let delivery = convert::delivery(request.dispatch_strategy)?;

@@ -4,10 +4,12 @@
 
 use super::Schemas;
 use super::compiled::Compiled;
+use crate::guard::Caller;
 use danube_catalog::Catalog;
 use danube_core::{Fault, SchemaId, SchemaType};
 use danube_schema::PayloadLimits;
 use danube_wire::proto::control;
+use std::collections::BTreeSet;
 
 /// Longest text that is shown, in bytes; it may be many times the payload.
 const TEXT_LEN_MAX: usize = 64 << 10;
@@ -15,22 +17,32 @@ const TEXT_LEN_MAX: usize = 64 << 10;
 const LIMITS: PayloadLimits =
     PayloadLimits { work_max: 200_000, depth_max: 64, unpacked_len_max: 1 << 20, faults_max: 1 };
 
-/// Adds what can be decoded to the answer.
+/// Adds what can be decoded to the answer. A producer chooses the schema id of its message, so only
+/// subjects that `caller` may use are applied.
 ///
 /// # Errors
 /// `Exhausted` when too much such work waits.
 pub(crate) async fn decode(
     schemas: &Schemas,
+    caller: &Caller,
     mut answer: control::PeekMessagesResponse,
 ) -> Result<control::PeekMessagesResponse, Fault> {
     if answer.messages.iter().all(|message| message.schema_id.is_none()) {
         return Ok(answer);
     }
     let view = schemas.meta.view();
+    let mut usable: BTreeSet<u64> = answer.messages.iter().filter_map(|m| m.schema_id).collect();
+    usable.retain(|id| {
+        view.subject_by_id(SchemaId(*id)).is_some_and(|(name, _)| {
+            schemas.authorize_subject(&view, caller.token(), name.as_str()).is_ok()
+        })
+    });
     schemas
         .work(move |compiled| {
             for message in &mut answer.messages {
-                if let Some((kind, text)) = text(compiled, &view, message) {
+                if message.schema_id.is_some_and(|id| usable.contains(&id))
+                    && let Some((kind, text)) = text(compiled, &view, message)
+                {
                     message.schema_type = Some(kind.to_string());
                     message.decoded = Some(text);
                 }

@@ -266,6 +266,12 @@ impl Misfit {
                 "the message has no schema_id and the topic wants schema subject `{subject}`; \
                  create the producer with a schema reference to it"
             ),
+            // The id may be that of another tenant's subject.
+            Misfit::OtherId(id) if schemas.options.security.tokens.is_some() => {
+                format!(
+                    "the message has schema_id {id}, and the topic wants schema subject `{subject}`"
+                )
+            }
             Misfit::OtherId(id) => {
                 let view = schemas.meta.view();
                 match view.subject_by_id(SchemaId(*id)) {

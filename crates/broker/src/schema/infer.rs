@@ -1,6 +1,7 @@
 //! What messages without a schema look like, as JSON and as a first schema.
 
 use super::{Schemas, decode::decode};
+use crate::guard::Caller;
 use danube_core::Fault;
 use danube_wire::proto::control;
 use serde_json::Value;
@@ -11,9 +12,10 @@ use serde_json::Value;
 /// `Exhausted` when too much waits for its turn.
 pub(crate) async fn documents(
     schemas: &Schemas,
+    caller: &Caller,
     messages: control::PeekMessagesResponse,
 ) -> Result<Vec<String>, Fault> {
-    let messages = decode(schemas, messages).await?.messages;
+    let messages = decode(schemas, caller, messages).await?.messages;
     schemas
         .work(move |_| {
             let texts = messages.into_iter().filter_map(|message| {

@@ -9,6 +9,7 @@ use danube_catalog::change::{
 use danube_catalog::{Catalog, Subject, Topic};
 use danube_core::name::ProducerName;
 use danube_core::{Fault, SubjectName, TopicName};
+use danube_keys::TokenOf;
 use danube_wire::proto::danube::schema_reference::VersionRef;
 use danube_wire::proto::danube_schema as proto;
 
@@ -31,7 +32,7 @@ pub(super) async fn configure(
         change.validation_policy,
         on_or_off(change.enable_payload_validation)
     );
-    schemas.change(change).await?;
+    schemas.change_for(change, &caller).await?;
     tracing::info!("{message}");
     Ok(proto::ConfigureTopicSchemaResponse { success: true, message })
 }
@@ -122,15 +123,21 @@ pub(crate) struct Choice {
 /// is refused leaves nothing behind; [`adopt`] follows once the topic is there.
 ///
 /// # Errors
-/// `Precondition` when the subject or version is not registered, or the topic has another subject.
-pub(crate) fn choose(
+/// `Precondition` when the subject or version is not registered, or the topic has another subject;
+/// `Denied` when `who` may not use the subject.
+pub(crate) fn choose_for(
     schemas: &Schemas,
+    who: Option<&TokenOf>,
     topic: &TopicName,
     subject: &str,
     wanted: Wanted,
 ) -> Result<Choice, Fault> {
     let subject = SubjectName::parse(subject)?;
     let view = schemas.meta.view();
+    let has = view.topic(topic).and_then(|topic| topic.schema_subject.as_deref());
+    if has != Some(subject.as_str()) {
+        schemas.authorize_subject(&view, who, subject.as_str())?;
+    }
     let known = view.subject(subject.as_str()).ok_or_else(|| {
         Fault::precondition(format!(
             "schema subject `{subject}` not found; register a version of it before the producer of \
@@ -153,7 +160,6 @@ pub(crate) fn choose(
         Wanted::Pinned(version) => version,
         Wanted::Latest | Wanted::AtLeast(_) => latest,
     };
-    let has = view.topic(topic).and_then(|topic| topic.schema_subject.as_deref());
     match has {
         Some(other) if other != subject.as_str() => Err(other_subject(topic, &subject, other)),
         _ => Ok(Choice { subject, schema_id: known.id.0, version }),
@@ -181,4 +187,13 @@ pub(crate) async fn adopt(
     schemas.change(change).await?;
     tracing::info!(%topic, %subject, schema_id, version, %producer, "the topic has the schema subject of its first producer");
     Ok(())
+}
+
+pub(crate) fn choose(
+    schemas: &Schemas,
+    topic: &TopicName,
+    subject: &str,
+    wanted: Wanted,
+) -> Result<Choice, Fault> {
+    choose_for(schemas, None, topic, subject, wanted)
 }

@@ -125,6 +125,7 @@ pub(super) async fn join(
     if keeps && is_elsewhere && start == Some(Position::Earliest) {
         // The client will join it there by name, and its owner cannot know that it is newer than the pattern.
         let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
+        view.check_subscription_count(&name, &subscription, &context.defaults)?;
         let create =
             CreateSubscription { topic: name.clone(), subscription, kind, starts: BTreeMap::new() };
         // Another consumer may have been first.

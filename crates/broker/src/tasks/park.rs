@@ -3,6 +3,7 @@
 use super::list::check_exists;
 use crate::context::Context;
 use crate::topic::{self, Claim, Verdict};
+use danube_catalog::time_limits::check_duration;
 use danube_core::task::TaskId;
 use danube_core::{Fault, SubscriptionName};
 use danube_wire::proto::task as proto;
@@ -11,6 +12,7 @@ pub(super) async fn park(
     context: &Context,
     request: proto::ParkTaskRequest,
 ) -> Result<proto::Changed, Fault> {
+    check_duration("timeout_ms", request.timeout_ms)?;
     let verdict = topic::park(&request.reason, request.timeout_ms, request.default_answer);
     change(
         context,

@@ -39,7 +39,7 @@ pub(super) async fn set(
         }
     }
     let next = set.schedules.values().next().map_or(0, next);
-    context.change_by(ConfigureTopic { topic: topic.base(), set, clear }, caller.by("")).await?;
+    context.change_as(ConfigureTopic { topic: topic.base(), set, clear }, &caller).await?;
     Ok(proto::SetScheduleResponse { next })
 }
 
@@ -47,9 +47,13 @@ pub(super) async fn list(
     context: &Context,
     request: proto::ListSchedulesRequest,
 ) -> Result<proto::ListSchedulesResponse, Fault> {
-    let all = schedules(context, &TopicName::parse(&request.topic)?)?.into_iter();
-    let listed =
-        all.map(|(name, it)| proto::ListedSchedule { name, when: it.when(), next: next(&it) });
+    let topic = TopicName::parse(&request.topic)?;
+    let view = context.meta.view();
+    let listed = schedules(context, &topic)?.into_iter().map(|(name, schedule)| {
+        let is_suspended = crate::schedules::suspension(context, &view, &topic, &name).is_some();
+        let next = if is_suspended { 0 } else { next(&schedule) };
+        proto::ListedSchedule { name, when: schedule.when(), next }
+    });
     Ok(proto::ListSchedulesResponse { schedules: listed.collect() })
 }
 

@@ -79,6 +79,15 @@ impl Entrance {
         }
     }
 
+    /// Counts one scheduled message against the topic's rate, if both that and `quota` allow it.
+    /// `quota` is asked last, and must not wait.
+    pub(super) fn admit_scheduled(&self, now: Tick, quota: impl FnOnce() -> bool) -> bool {
+        let mut state = self.state.lock();
+        let is_admitted = state.rate.wait_ms(now) == 0 && quota();
+        state.rate.take(is_admitted.into());
+        is_admitted
+    }
+
     fn too_many(&self, ms: u64) -> Fault {
         let max = self.topic.limit(Limit::MaxPublishRate);
         Fault::exhausted(format!(

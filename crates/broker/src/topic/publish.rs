@@ -112,6 +112,11 @@ impl TopicHandle {
         self.answered(async { Ok(()) }, answer).await
     }
 
+    /// Counts one scheduled message against the topic's rate, if both that and `quota` allow it.
+    pub(crate) fn admit_scheduled(&self, quota: impl FnOnce() -> bool) -> bool {
+        self.0.entrance.admit_scheduled(self.0.home.clock.now(), quota)
+    }
+
     /// Appends the broker's own messages, if there are any, in one record with what it notes of them. It waits for as long as the
     /// log takes: who gave up earlier could not know what the notes say.
     pub(crate) async fn append_noted(

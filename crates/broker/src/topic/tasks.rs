@@ -6,6 +6,7 @@ use super::claim::Claim;
 use super::message::{Message, Reply};
 use super::{Mark, TopicHandle};
 use crate::clock::Clock;
+use danube_catalog::time_limits::check_task;
 use danube_core::delivery::Standing;
 use danube_core::task::{Task, attribute};
 use danube_core::{Fault, Offset, SubscriptionName};
@@ -66,6 +67,7 @@ impl TopicHandle {
         let mut task = Task::default();
         attributes
             .try_for_each(|(name, value)| task.read(name, value))
+            .and_then(|()| check_task(&task))
             .map_err(|it| refuse(it.message))?;
         if self.0.log.is_none() && task.deliver_at.is_some_and(|at| Clock::wall() < at) {
             return Err(refuse(format!(

@@ -15,15 +15,19 @@ pub(in crate::admin) async fn call(
     caller: Caller,
     request: control::ListTopicsRequest,
 ) -> Result<control::ListTopicsResponse, Fault> {
+    let view = context.meta.view();
     let namespace = match request.namespace.as_str() {
         "" => None,
-        name => Some(crate::admin::existing_namespace(context, name)?),
+        name => Some(NamespaceName::parse(name)?),
     };
+    // Another tenant's namespace is empty to this caller, whether or not it exists.
+    if namespace.as_ref().is_some_and(|name| caller.sees_namespace(context, &view, name)) {
+        crate::admin::existing_namespace(context, &request.namespace)?;
+    }
     let broker = match request.broker_id.as_str() {
         "" => None,
         id => Some(crate::admin::list_topics::check_broker(context, id)?),
     };
-    let view = context.meta.view();
     let is_there = |of: &NamespaceName| namespace.as_ref().is_none_or(|wanted| wanted == of);
     let is_told = |topic| merge::is_told_here(context, &caller, topic);
     let mut topics = view.topics().filter(|(name, topic)| {

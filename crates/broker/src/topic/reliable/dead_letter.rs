@@ -10,6 +10,7 @@
 
 use super::{Completion, Completions};
 use crate::clock::Clock;
+use crate::cluster::copies::check_target;
 use crate::topic::Home;
 use crate::topic::{TopicHandle, TopicIdentity};
 use danube_catalog::change::{Change, CreateTopic};
@@ -57,6 +58,9 @@ impl Letter {
         let tell = move |result| {
             completions.send(Completion::DeadLettered { subscription, offset, result });
         };
+        if let Some(Err(fault)) = self.target.as_ref().map(check_target) {
+            return tell(Err(fault));
+        }
         if let Some(copies) = self.for_another_broker(home, topic) {
             let route = home.route();
             tokio::spawn(async move { tell(async { route?.publish(copies).await }.await) });

@@ -8,10 +8,11 @@ use crate::context::Context;
 use crate::options::BrokerOptions;
 use crate::rpc::Rpc;
 use crate::topic::{ConsumerStream, QueueReader, Terms, TopicHandle, Verdict};
-use danube_catalog::change::{Change, CreateTopic, SetFailurePolicy};
+use danube_catalog::change::{Change, Command, CreateTopic, SetFailurePolicy};
+use danube_catalog::{AUDIT_TOPIC, Catalog};
 use danube_core::delivery::AttemptId;
 use danube_core::ownership::Drain;
-use danube_core::{Delivery, FailurePolicy, Intent, PoisonPolicy, ProducerId, TopicName};
+use danube_core::{Delivery, FailurePolicy, Intent, NodeId, PoisonPolicy, ProducerId, TopicName};
 use danube_wire::proto::danube as proto;
 use danube_wire::record::{Record, header};
 use futures::{FutureExt, StreamExt};
@@ -174,6 +175,46 @@ async fn a_seek_takes_back_what_the_connection_has_not_taken() {
     for offset in 0..40 {
         assert_eq!(next(&mut stream).await, offset);
     }
+    drop(stream);
+    fixture.stop().await;
+}
+
+#[tokio::test]
+async fn a_stored_dead_letter_topic_that_is_the_audit_log_takes_nothing_and_loses_nothing() {
+    // The catalog as an earlier version left it: admission rules do not apply to what is stored.
+    let create = CreateTopic {
+        name: topic(TOPIC),
+        partitions: None,
+        intent: Some(Intent::TaskQueue),
+        delivery: Delivery::Reliable,
+        schema_subject: None,
+        dead_letter_topic: Some(topic(AUDIT_TOPIC)),
+        implicit: false,
+    };
+    let policy = FailurePolicy {
+        max_redelivery_count: 0,
+        poison_policy: PoisonPolicy::DeadLetter,
+        dead_letter_topic: Some(topic(AUDIT_TOPIC)),
+        ..FailurePolicy::default()
+    };
+    let subscription = name(SUBSCRIPTION);
+    let set = SetFailurePolicy { topic: topic(TOPIC), subscription, policy, by_hand: false };
+    let mut catalog = Catalog::default();
+    for change in [create.into(), set.into()] {
+        catalog.apply(&Command::new(change, Clock::wall())).expect("a stored entry applies");
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    danube_meta::restore(&dir.path().join("raft"), &catalog, NodeId::ALONE).expect("written");
+
+    let fixture = Fixture::start(dir.path()).await;
+    let mut stream = fixture.consume().await;
+    fixture.publish("poison").await;
+    assert_eq!(next(&mut stream).await, 0);
+    fixture.nack(0).await;
+    fixture.until("the copy has failed", |known| known.why.contains("is an audit log")).await;
+    assert_eq!(fixture.subscription().await.cursor, Offset(0));
+    let audit = fixture.topic(AUDIT_TOPIC).await;
+    assert_eq!(audit.describe().await.expect("described").next, Offset(0));
     drop(stream);
     fixture.stop().await;
 }

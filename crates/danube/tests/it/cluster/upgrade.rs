@@ -7,7 +7,7 @@ use std::process::Command;
 
 const JOBS: &str = "/default/jobs";
 /// The last commit of the format level before the present one. It becomes a tag once there are releases.
-const PREVIOUS: &str = "1cfdda621203060df003f66b7f0536a52fec6944";
+const PREVIOUS: &str = "5f07a24d5bc08444c345ddb127027d7e5c8a2c9d";
 
 /// Built once from this repository's history, which takes some minutes; only the binary is kept.
 fn previous_binary() -> String {
