@@ -9,6 +9,7 @@ use crate::security::Security;
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use danube_catalog::manifest::lifetime_s;
 use danube_catalog::security::{Principal, PrincipalKind};
+use danube_catalog::time_limits::check_duration;
 use danube_core::WallMs;
 use danube_core::name::PrincipalName;
 use danube_keys::TokenKey;
@@ -87,6 +88,7 @@ pub(super) fn run(tokens: Tokens, security: &Security, format: Format) -> Result
             let name = PrincipalName::parse(&subject)?;
             let principal = Principal { kind: PrincipalKind::parse(&r#type)?, name };
             let ttl_ms = lifetime_s(&ttl)?.saturating_mul(1_000);
+            check_duration("ttl", ttl_ms)?;
             let issued = key.open()?.issue(principal, now, ttl_ms, false);
             let expires_at = view::time(issued.of.expires_at.0);
             let document = json!({"token": issued.token, "expires_at": expires_at});

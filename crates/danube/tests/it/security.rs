@@ -74,6 +74,8 @@ fn a_token_is_made_and_read_without_a_broker() {
     assert_eq!(forged.code, 1, "{forged:?}");
     let short = tokens("create --subject my-app --secret-key guessed");
     assert_eq!(short.code, 2, "{short:?}");
+    let endless = tokens("create --subject my-app --ttl 36526d");
+    assert!(endless.code != 0 && endless.stderr.contains("100 years"), "{endless:?}");
     for run in [&made, &read, &forged, &short] {
         assert!(!run.stderr.contains(secret) && !run.stderr.contains("guessed"), "{run:?}");
     }
