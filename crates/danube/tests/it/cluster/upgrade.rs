@@ -6,7 +6,8 @@ use crate::wire::within;
 use std::process::Command;
 
 const JOBS: &str = "/default/jobs";
-/// The last commit of the format level before the present one. It becomes a tag once there are releases.
+const NIGHTLY: &str = "/default/nightly";
+/// The last release of the format level before the present one.
 const PREVIOUS: &str = "5f07a24d5bc08444c345ddb127027d7e5c8a2c9d";
 
 /// Built once from this repository's history, which takes some minutes; only the binary is kept.
@@ -45,6 +46,7 @@ async fn brokers_go_forth_and_back_until_the_upgrade_is_finalized() {
     });
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
+    cluster.ok(&format!("topics create {NIGHTLY} --intent task_queue"));
     let client = cluster.client(0);
     let producer = client.producer(JOBS).timeout(PATIENCE).open().await.expect("opens");
     let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
@@ -81,8 +83,16 @@ async fn brokers_go_forth_and_back_until_the_upgrade_is_finalized() {
         install(at, binary);
         cluster.nodes[at].restart();
         cluster.until_healthy();
+        // The new level records a schedule's creator. Until then both versions set one without it.
+        cluster.ok(&format!("tasks schedule {NIGHTLY} s{step} --every 1d -m sweep"));
     }
+    let has_creators = |cluster: &Cluster| {
+        cluster.ok(&format!("metadata get /topics{NIGHTLY}/policy")).contains("schedule_creators")
+    };
+    assert!(!has_creators(&cluster));
     cluster.ok("cluster finalize-upgrade --yes");
+    cluster.ok(&format!("tasks schedule {NIGHTLY} last --every 1d -m sweep"));
+    cluster.until("the creator is recorded", has_creators);
     cluster.ok(&format!("topics unload {JOBS}"));
     round_trips(9).await;
     assert!(cluster.nodes[0].terminate().success());
