@@ -289,13 +289,16 @@ impl Broker {
     /// What administrators ask, beside `others`.
     fn administration(&self, others: Routes) -> Routes {
         let admin = Admin::new(Arc::clone(&self.context));
+        // Two services take manifests, which may exceed the 4 MiB that gRPC allows by default.
         others
             .add_service(BrokerAdminServer::new(admin.clone()))
-            .add_service(ClusterAdminServer::new(admin.clone()))
+            .add_service(
+                ClusterAdminServer::new(admin.clone()).max_decoding_message_size(REQUEST_LEN_MAX),
+            )
             .add_service(NamespaceAdminServer::new(admin.clone()))
             .add_service(TopicAdminServer::new(admin.clone()))
             .add_service(SecurityAdminServer::new(admin.clone()))
-            .add_service(ControlServer::new(admin))
+            .add_service(ControlServer::new(admin).max_decoding_message_size(REQUEST_LEN_MAX))
     }
 
     fn serve_grpc(

@@ -337,3 +337,16 @@ fn a_manifest_can_come_from_stdin_and_a_directory() {
     assert_eq!(both.code, 0, "{both:?}");
     assert!(both.stdout.contains("1 created, 0 updated, 0 pruned, 1 unchanged"), "{both:?}");
 }
+
+#[test]
+fn a_manifest_of_5_mib_is_applied_and_one_full_of_mistakes_gets_its_first_100() {
+    let (node, home) = (Node::start(), TempDir::new().expect("a directory"));
+    let large =
+        format!("{}namespaces: [large]\n", format!("#{}\n", "x".repeat(1_022)).repeat(5 << 10));
+    ctl_ok(&node, &["apply", "-f", text(&file(&home, "large.yml", &large))]);
+    assert!(ctl_ok(&node, &["namespaces", "list"]).contains("large"));
+
+    let wrong = file(&home, "wrong.yml", &format!("topics: [{}]", "a,".repeat(500_000)));
+    let refused = ctl(&node, &["apply", "-f", text(&wrong)]);
+    assert!(refused.code != 0 && refused.stderr.contains("wrong in 100 places"), "{refused:?}");
+}
