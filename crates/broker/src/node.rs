@@ -132,7 +132,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Caller::command`] and [`Meta::propose`].
-    pub(crate) async fn change_as(
+    pub(crate) async fn change_by(
         &self,
         change: impl Into<Change>,
         caller: &Caller,
@@ -143,21 +143,13 @@ impl Node {
     /// The same for a change that records its requester itself, and so gets no line in the trail.
     ///
     /// # Errors
-    /// As [`Node::change_as`].
+    /// As [`Node::change_by`].
     pub(crate) async fn change_for(
         &self,
         change: impl Into<Change>,
         caller: &Caller,
     ) -> Result<Outcome, Fault> {
         self.propose(caller.command(self, change.into())?).await
-    }
-
-    pub(crate) async fn change_by(
-        &self,
-        change: impl Into<Change>,
-        by: String,
-    ) -> Result<Outcome, Fault> {
-        self.propose(Command::new(change.into(), Clock::wall()).by(by)).await
     }
 
     async fn propose(&self, command: Command) -> Result<Outcome, Fault> {

@@ -99,7 +99,7 @@ pub(super) async fn configure(
     };
     let message = serde_json::json!(set.rules()).to_string();
     if set != *view.load_manager() {
-        context.change_as(ConfigureLoadManager { set }, &caller).await?;
+        context.change_by(ConfigureLoadManager { set }, &caller).await?;
     }
     Ok(proto::ConfigureLoadManagerResponse { success: true, message })
 }

@@ -53,7 +53,7 @@ pub(super) async fn call(
     }
     let last = ends.iter().map(|end| end.0.saturating_sub(1)).max().unwrap_or(0);
     let change = BranchTopic { source: source.clone(), target: target.clone(), ends };
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     let mut shared = (0, 0);
     for partition in context.partitions(&target)? {
         // It is loaded once its log has what it shares.

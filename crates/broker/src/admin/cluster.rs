@@ -190,7 +190,7 @@ pub(super) async fn force_move(
         }
         _ => return Err(Fault::invalid("name a topic or a broker, and not both")),
     };
-    let outcome = context.change_as(ForceMove { broker, topic }, &caller).await?;
+    let outcome = context.change_by(ForceMove { broker, topic }, &caller).await?;
     let topics = if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
     let pending = |view: &Catalog| {
         view.topics().filter(|(_, it)| it.owner == broker && it.failover.is_some()).count() as u64
@@ -219,7 +219,7 @@ pub(super) async fn activate(
     clustered(context)?;
     let (broker, state) = (parse(&request.broker_id)?, BrokerState::Active);
     let change = SetBrokerState { broker, state, reason: request.reason };
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     Ok(proto::ActivateBrokerResponse { success: true })
 }
 
@@ -253,7 +253,7 @@ pub(super) async fn unload(
     }
     let reason = "it is unloaded".to_owned();
     let drain = SetBrokerState { broker, state: BrokerState::Draining, reason: reason.clone() };
-    context.change_as(drain, &caller).await?;
+    context.change_by(drain, &caller).await?;
     let seconds =
         if request.timeout_seconds == 0 { UNLOAD_SECONDS } else { request.timeout_seconds };
     let patience = Duration::from_secs(seconds.into());

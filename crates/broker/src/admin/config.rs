@@ -36,7 +36,7 @@ pub(super) async fn wal(
         flush_max_batch_bytes: next(request.flush_max_batch_bytes, now.flush_max_batch_bytes),
     };
     if set != now {
-        context.change_as(ConfigureWal { set }, &caller).await?;
+        context.change_by(ConfigureWal { set }, &caller).await?;
     }
     let mut told = json!(set);
     if view.storage().is_none() && set.retention_time_minutes.or(set.retention_size_mb).is_some() {

@@ -34,7 +34,7 @@ pub(super) async fn call(
         ..TopicOverrides::default()
     };
     let change = ConfigureTopic { topic: topic.clone(), set, clear: request.clear };
-    let outcome = context.change_as(change, &caller).await?;
+    let outcome = context.change_by(change, &caller).await?;
     let topics = match &outcome {
         Outcome::TopicConfigured { topics, .. } => {
             topics.iter().map(|topic| topic.name.to_string()).collect()

@@ -110,7 +110,7 @@ pub(super) async fn with_intent(
     if level.is_some() {
         let set = TopicOverrides { persistence: level, ..TopicOverrides::default() };
         let change = ConfigureTopic { topic: name, set, clear: Vec::new() };
-        context.change_as(change, &caller).await?;
+        context.change_by(change, &caller).await?;
     }
     Ok(control::CreateTopicResponse { topics })
 }
@@ -122,7 +122,7 @@ async fn create(
     change: CreateTopic,
 ) -> Result<Vec<String>, Fault> {
     let change = Change::CreateTopic(change);
-    let outcome = context.change_as(change, caller).await?;
+    let outcome = context.change_by(change, caller).await?;
     let Outcome::TopicCreated { created, dead_letter } = outcome else { return Ok(Vec::new()) };
     let made: Vec<String> =
         created.iter().chain(&dead_letter).map(|topic| topic.name.to_string()).collect();

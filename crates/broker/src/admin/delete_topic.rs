@@ -18,7 +18,7 @@ pub(super) async fn call(
     let letters = own_letters(&context.meta.view(), &name);
     let change = DeleteTopic { name: name.clone() };
     // From here on nobody loads it again; then whoever has it loaded lets go.
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     tracing::info!(topic = %name, "deleted");
     if let Some(letters) = letters
         && context.topics.remove_if_empty(&letters, caller.by("")).await?

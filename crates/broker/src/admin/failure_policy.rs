@@ -28,7 +28,7 @@ pub(super) async fn set(
         policy: policy.clone(),
         by_hand: true,
     });
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     tracing::info!(%topic, %subscription, ?policy, "failure policy set");
     Ok(proto::SubscriptionResponse { success: true })
 }

@@ -28,7 +28,7 @@ pub(super) async fn set(
         set: request.set.into_iter().map(named).collect::<Result<Limits, Fault>>()?,
         clear: request.clear.iter().map(|name| Limit::parse(name)).collect::<Result<_, Fault>>()?,
     };
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     tracing::info!(%namespace, "policies set");
     Ok(answer(context, &namespace))
 }

@@ -46,7 +46,7 @@ pub(super) async fn create(
 ) -> Result<proto::NamespaceResponse, Fault> {
     let name = NamespaceName::parse(&request.name)?;
     let change = Change::CreateNamespace(CreateNamespace { name: name.clone() });
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     tracing::info!(namespace = %name, "created");
     Ok(proto::NamespaceResponse { success: true })
 }
@@ -58,7 +58,7 @@ pub(super) async fn delete(
 ) -> Result<proto::NamespaceResponse, Fault> {
     let name = NamespaceName::parse(&request.name)?;
     let change = Change::DeleteNamespace(DeleteNamespace { name: name.clone() });
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     tracing::info!(namespace = %name, "deleted");
     Ok(proto::NamespaceResponse { success: true })
 }

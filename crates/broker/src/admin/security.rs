@@ -28,7 +28,7 @@ pub(super) async fn create_role(
 ) -> Result<proto::CreateRoleResponse, Fault> {
     let role = rights::role(request.role.as_ref())?;
     let super_admins = context.options.security.super_admins.clone();
-    context.change_as(CreateRole { role, super_admins }, &caller).await?;
+    context.change_by(CreateRole { role, super_admins }, &caller).await?;
     Ok(proto::CreateRoleResponse { success: true })
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn delete_role(
     request: proto::DeleteRoleRequest,
 ) -> Result<proto::DeleteRoleResponse, Fault> {
     let role = RoleName::parse(&request.name)?;
-    context.change_as(DeleteRole { role }, &caller).await?;
+    context.change_by(DeleteRole { role }, &caller).await?;
     Ok(proto::DeleteRoleResponse { success: true })
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn create_binding(
     request: proto::CreateBindingRequest,
 ) -> Result<proto::CreateBindingResponse, Fault> {
     let binding = rights::binding(request.binding.as_ref())?;
-    context.change_as(CreateBinding { binding }, &caller).await?;
+    context.change_by(CreateBinding { binding }, &caller).await?;
     Ok(proto::CreateBindingResponse { success: true })
 }
 
@@ -113,7 +113,7 @@ pub(super) async fn delete_binding(
 ) -> Result<proto::DeleteBindingResponse, Fault> {
     let binding = rights::key(&request.scope, &request.resource_name, &request.binding_id)?;
     let super_admins = context.options.security.super_admins.clone();
-    context.change_as(DeleteBinding { binding, super_admins }, &caller).await?;
+    context.change_by(DeleteBinding { binding, super_admins }, &caller).await?;
     Ok(proto::DeleteBindingResponse { success: true })
 }
 
@@ -160,7 +160,7 @@ pub(super) async fn revoke_token(
     let message =
         format!("all tokens that `{subject}` has are refused from now on; new ones are not");
     let super_admins = context.options.security.super_admins.clone();
-    context.change_as(RevokeSubject { subject, super_admins }, &caller).await?;
+    context.change_by(RevokeSubject { subject, super_admins }, &caller).await?;
     Ok(proto::RevokeTokenResponse { success: true, message })
 }
 

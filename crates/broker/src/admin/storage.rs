@@ -55,7 +55,7 @@ pub(super) async fn configure(
     };
     check_moves(context, storage.as_ref()).await?;
     let change = ConfigureStorage { storage, force: request.force };
-    context.change_by(change, caller.by("")).await?;
+    context.change_by(change, &caller).await?;
     let active_mode = mode.map_or(LOCAL, StorageMode::as_str).to_owned();
     Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
 }
@@ -185,6 +185,6 @@ pub(super) async fn topic_mode(
     }
     let set = TopicOverrides { persistence: Some(level), ..TopicOverrides::default() };
     let change = ConfigureTopic { topic, set, clear: Vec::new() };
-    context.change_by(change, caller.by("")).await?;
+    context.change_by(change, &caller).await?;
     Ok(proto::TopicResponse { success: true })
 }

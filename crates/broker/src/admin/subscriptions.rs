@@ -38,7 +38,7 @@ pub(super) async fn delete(
         subscription: subscription.clone(),
         ends: super::ends(context, &topic).await?,
     });
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     tracing::info!(%topic, %subscription, "removed");
     Ok(proto::SubscriptionResponse { success: true })
 }
@@ -68,7 +68,7 @@ pub(super) async fn create(
         kind: kind.unwrap_or(SubscriptionType::Shared),
         starts: super::starts(context, &topic, position).await?,
     };
-    let outcome = context.change_as(change, &caller).await?;
+    let outcome = context.change_by(change, &caller).await?;
     let topics = match &outcome {
         Outcome::SubscriptionCreated { topics } => topics.clone(),
         _ => Vec::new(),
@@ -93,7 +93,7 @@ pub(super) async fn set_dispatch(
         subscription: subscription.clone(),
         max_unacked_messages,
     });
-    context.change_as(change, &caller).await?;
+    context.change_by(change, &caller).await?;
     tracing::info!(%topic, %subscription, max_unacked_messages, "dispatch config set");
     Ok(proto::SubscriptionResponse { success: true })
 }

@@ -46,7 +46,7 @@ pub(super) async fn delete(
     request: control::DeleteTemplateRequest,
 ) -> Result<control::DeleteTemplateResponse, Fault> {
     let pattern = TopicPattern::parse(&request.pattern)?;
-    context.change_as(DeleteTemplate { pattern: pattern.clone() }, &caller).await?;
+    context.change_by(DeleteTemplate { pattern: pattern.clone() }, &caller).await?;
     tracing::info!(template = %pattern, "deleted");
     Ok(control::DeleteTemplateResponse {})
 }

@@ -37,7 +37,7 @@ pub(super) async fn configure(
         }
     };
     let enabled = wanted.is_some();
-    context.change_as(ConfigureWriteBuffer { buffer: wanted }, &caller).await?;
+    context.change_by(ConfigureWriteBuffer { buffer: wanted }, &caller).await?;
     Ok(proto::ConfigureWriteBufferResponse {
         success: true,
         message,

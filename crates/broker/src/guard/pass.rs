@@ -50,7 +50,7 @@ impl Pass {
 
     /// Whether anybody is asked for anything.
     pub(crate) fn is_checked(&self) -> bool {
-        self.token().is_some()
+        self.who.is_some()
     }
 
     /// Lets the stream do something with `topic`.

@@ -24,7 +24,7 @@ pub(super) async fn call(
     let name = super::producer_name(&request.producer_name)?;
     // Before the topic is made, so that a refused producer leaves nothing behind.
     let choice = match &request.schema_ref {
-        Some(wish) => Some(schema::choose_for(
+        Some(wish) => Some(schema::choose(
             context,
             caller.token(),
             &topic,

@@ -30,7 +30,7 @@ mod verdict;
 pub(crate) use gate::{Passage, Tagged, TopicGate};
 pub(crate) use native::NativeSchemas;
 pub(crate) use service::Registry;
-pub(crate) use topic_config::{Wanted, adopt, choose, choose_for, describe};
+pub(crate) use topic_config::{Wanted, adopt, choose, describe};
 
 /// What operators ask beyond the compatible contract.
 pub(crate) mod control {

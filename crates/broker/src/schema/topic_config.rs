@@ -125,7 +125,7 @@ pub(crate) struct Choice {
 /// # Errors
 /// `Precondition` when the subject or version is not registered, or the topic has another subject;
 /// `Denied` when `who` may not use the subject.
-pub(crate) fn choose_for(
+pub(crate) fn choose(
     schemas: &Schemas,
     who: Option<&TokenOf>,
     topic: &TopicName,
@@ -187,13 +187,4 @@ pub(crate) async fn adopt(
     schemas.change(change).await?;
     tracing::info!(%topic, %subject, schema_id, version, %producer, "the topic has the schema subject of its first producer");
     Ok(())
-}
-
-pub(crate) fn choose(
-    schemas: &Schemas,
-    topic: &TopicName,
-    subject: &str,
-    wanted: Wanted,
-) -> Result<Choice, Fault> {
-    choose_for(schemas, None, topic, subject, wanted)
 }

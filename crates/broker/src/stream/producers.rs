@@ -379,7 +379,7 @@ pub(super) async fn open(
     let choice = match &request.schema {
         Some(reference) => {
             let wanted = wanted(reference.version.as_ref());
-            Some(schema::choose(context, &topic, &reference.subject, wanted)?)
+            Some(schema::choose(context, pass.token(), &topic, &reference.subject, wanted)?)
         }
         None => None,
     };

@@ -39,7 +39,7 @@ pub(super) async fn set(
         }
     }
     let next = set.schedules.values().next().map_or(0, next);
-    context.change_as(ConfigureTopic { topic: topic.base(), set, clear }, &caller).await?;
+    context.change_by(ConfigureTopic { topic: topic.base(), set, clear }, &caller).await?;
     Ok(proto::SetScheduleResponse { next })
 }
 

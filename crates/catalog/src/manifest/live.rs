@@ -35,7 +35,7 @@ pub fn fields(catalog: &Catalog, key: &ObjectKey) -> Option<Fields> {
         ObjectKey::Topic(name) => topic(catalog, name),
         ObjectKey::Subscription(name, subscription) => of_subscription(catalog, name, subscription),
         ObjectKey::Role(name) => {
-            let role = catalog.roles().find(|role| role.name == *name)?;
+            let role = catalog.role(name)?;
             Some(Fields::from([("permissions".to_owned(), json!(role.permissions))]))
         }
         ObjectKey::Binding(key) => {

@@ -130,19 +130,9 @@ pub(super) async fn ask(
 /// Checks a manifest as far as that can be done without a broker.
 pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
     let files = manifest.read()?;
-    let mut documents = Vec::new();
-    let mut problems = Vec::new();
-    for file in &files.files {
-        match danube_catalog::manifest::read(&file.name, &file.text) {
-            Ok(read) => documents.extend(read),
-            Err(problem) => problems.push(problem.to_string()),
-        }
-    }
-    if !problems.is_empty() {
-        return Err(wrong(&problems));
-    }
+    let texts = files.files.iter().map(|file| (file.name.as_str(), file.text.as_str()));
     let definitions = files.definitions.into_iter().collect();
-    let parsed = Manifest::parse(&documents, manifest.owner.as_deref(), &definitions);
+    let parsed = Manifest::read(texts, manifest.owner.as_deref(), &definitions);
     let parsed = parsed
         .map_err(|problems| wrong(&problems.iter().map(ToString::to_string).collect::<Vec<_>>()))?;
     let items = parsed.objects.iter().map(|declared| Item {

@@ -247,6 +247,22 @@ async fn a_foreign_schema_subject_looks_like_one_that_does_not_exist() {
     assert_eq!(refusals.len(), 1, "{refusals:?}");
     assert_eq!(house.broker.context().meta.view().topics_of_subject("b-unused").count(), 0);
 
+    let schema = stream::SchemaReference { subject: "b-unused".into(), version: None };
+    let open = stream::OpenProducer {
+        producer: 1,
+        topic: "/a/adopting".into(),
+        producer_name: "p".into(),
+        schema: Some(schema),
+        ..Default::default()
+    };
+    let frame = stream::ClientFrame { open_producers: vec![open], ..Default::default() };
+    let frames =
+        futures::StreamExt::chain(futures::stream::iter([frame]), futures::stream::pending());
+    let session =
+        StreamClient::new(house.channel.clone()).session(house.request("ann", frames)).await;
+    let answer = session.expect("let in").into_inner().message().await.expect("open");
+    assert!(format!("{answer:?}").contains("may not use schema subject"), "{answer:?}");
+
     let own = view.subject("a-orders").expect("registered").id.0;
     for result in uses_of_subject(&house, "a-orders", own).await {
         result.expect("a subject of her own topic");

@@ -8,6 +8,7 @@ use crate::Fields;
 use crate::manifest::Problem;
 use crate::manifest::node::{Mark, Node, NodeValue};
 use danube_core::fault::Fault;
+use danube_core::text::excerpt;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -170,8 +171,4 @@ impl<'a> Parser<'a> {
         }
         self.take(keys, name, parse)
     }
-}
-
-fn excerpt(text: &str, len_max: usize) -> String {
-    text[..text.floor_char_boundary(len_max)].to_owned()
 }
