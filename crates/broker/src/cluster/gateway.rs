@@ -54,6 +54,8 @@ const OF_THE_CATALOG: [&str; 4] = [
     "/danube_admin.TopicAdmin/CreatePartitionedTopic",
     "/danube.control.v1.Control/CreateTopic",
 ];
+/// The call that moves its topic to another broker.
+const UNLOAD_TOPIC: &str = "/danube_admin.TopicAdmin/UnloadTopic";
 /// What belongs to a call beside its message.
 const HANDED_ON: [&str; 4] = ["authorization", "traceparent", "tracestate", "x-danube-"];
 
@@ -365,7 +367,7 @@ fn route<'a>(
                     };
                     let answer = tokio::select! {
                         answer = answer => answer,
-                        () = moved(node, &name, owner) => continue,
+                        () = superseded(node, access, &name, owner) => continue,
                     };
                     match answer {
                         Ok(answer) => return Ok(Some(answer)),
@@ -461,6 +463,15 @@ pub(super) async fn hold(
         _ = timeout_at(next, revisions.changed()) => Ok(()),
         () = node.stopping.cancelled() => Err(Status::unavailable("the broker is stopping; connect again")),
     }
+}
+
+/// Waits until a call that was forwarded to `owner` is to be sent to another broker.
+async fn superseded(node: &Node, access: &Access, name: &TopicName, owner: NodeId) {
+    if access.call != UNLOAD_TOPIC {
+        return moved(node, name, owner).await;
+    }
+    // This call moves the topic itself. Sent after it, the call would move it again without end.
+    node.until(|view| view.broker(owner).is_none_or(|broker| broker.away_since.is_some())).await;
 }
 
 /// Waits until `owner` does not serve the topic any more.
