@@ -8,6 +8,7 @@
 
 mod profile;
 
+use crate::causes::with_causes;
 use danube_core::secret::{REDACTED, redact_url};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
@@ -287,6 +288,15 @@ impl Place {
     }
 
     fn open_with(&self, retries: usize) -> Result<Store, PlaceError> {
+        // The HTTP client cannot be built from an empty trust store, even for a plain endpoint.
+        // The trust store is tried first, since credentials may still be fetched over TLS.
+        self.build(retries, self.client()).or_else(|error| match self.is_plain_http() {
+            true => self.build(retries, self.client().with_no_system_certificates(true)),
+            false => Err(error),
+        })
+    }
+
+    fn build(&self, retries: usize, client: ClientOptions) -> Result<Store, PlaceError> {
         choose_cryptography();
         let (bucket, prefix) = self.root.split_once('/').unwrap_or((&self.root, ""));
         let built = match self.backend {
@@ -303,7 +313,7 @@ impl Place {
                         Err(self
                             .closed(&"there is no such directory; mount its volume, or make it"))
                     }
-                    Err(error) => Err(self.closed(&error)),
+                    Err(error) => Err(self.closed(&with_causes(&error))),
                 };
             }
             Backend::S3 => {
@@ -311,7 +321,7 @@ impl Place {
                 self.configured(builder, AmazonS3Builder::with_config).and_then(
                     |builder: AmazonS3Builder| {
                         let builder =
-                            builder.with_client_options(self.client()).with_retry(retry(retries));
+                            builder.with_client_options(client).with_retry(retry(retries));
                         Ok(Arc::new(builder.build()?) as Store)
                     },
                 )
@@ -321,7 +331,7 @@ impl Place {
                 self.configured(builder, GoogleCloudStorageBuilder::with_config).and_then(
                     |builder| {
                         let builder =
-                            builder.with_client_options(self.client()).with_retry(retry(retries));
+                            builder.with_client_options(client).with_retry(retry(retries));
                         Ok(Arc::new(builder.build()?) as Store)
                     },
                 )
@@ -329,13 +339,12 @@ impl Place {
             Backend::Azblob => {
                 let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
                 self.configured(builder, MicrosoftAzureBuilder::with_config).and_then(|builder| {
-                    let builder =
-                        builder.with_client_options(self.client()).with_retry(retry(retries));
+                    let builder = builder.with_client_options(client).with_retry(retry(retries));
                     Ok(Arc::new(builder.build()?) as Store)
                 })
             }
         };
-        let store = built.map_err(|error| self.closed(&error))?;
+        let store = built.map_err(|error| self.closed(&with_causes(&error)))?;
         match prefix {
             "" => Ok(store),
             prefix => Ok(Arc::new(PrefixStore::new(store, Path::from(prefix)))),
@@ -365,10 +374,13 @@ impl Place {
         Ok(builder)
     }
 
+    fn is_plain_http(&self) -> bool {
+        self.options.get("endpoint").is_some_and(|endpoint| endpoint.starts_with("http://"))
+    }
+
     fn client(&self) -> ClientOptions {
-        let is_plain = |endpoint: &String| endpoint.starts_with("http://");
         ClientOptions::new()
-            .with_allow_http(self.options.get("endpoint").is_some_and(is_plain))
+            .with_allow_http(self.is_plain_http())
             .with_connect_timeout(CONNECT_TIMEOUT)
             .with_timeout(ANSWER_TIMEOUT)
     }

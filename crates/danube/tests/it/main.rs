@@ -42,5 +42,6 @@ mod tasks;
 mod templates;
 mod tools;
 mod traces;
+mod trust_store;
 mod unwritable_stderr;
 mod wire;
