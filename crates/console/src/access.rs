@@ -1,14 +1,14 @@
 //! Who may do what here: how much the console is allowed, and whether a form is really ours.
 //!
 //! What somebody may do, the broker decides by their [token](crate::sign_in), if it asks for one. What the
-//! console keeps out are other pages in the same browser: they may neither send its forms (same origin, and
-//! a token that only our pages have) nor read its pages by giving their own name to a loopback address.
+//! console keeps out are other pages in the same browser: they may not send its forms (same origin, and
+//! a token that only our pages have). The broker's listener keeps them from reading its pages by DNS rebinding.
 //!
 //! Law: whatever is not clearly ours is refused.
 
 use crate::problem::Problem;
 use crate::request::Request;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 /// How much the console may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,22 +60,6 @@ impl Token {
         let pairs = self.0.bytes().zip(guess.bytes());
         guess.len() == self.0.len() && pairs.fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
     }
-}
-
-/// Refuses a browser that reached a loopback address under somebody's name: the page that sent it
-/// here would be able to read what we answer.
-pub(crate) fn check_host(http: SocketAddr, host: Option<&str>) -> Result<(), Problem> {
-    let Some(host) = host.filter(|_| http.ip().is_loopback()) else { return Ok(()) };
-    let name = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|b| b.is_ascii_digit()));
-    let name = name.map_or(host, |(name, _)| name).trim_matches(['[', ']']);
-    let is_ours = name.parse::<IpAddr>().is_ok()
-        || name.eq_ignore_ascii_case("localhost")
-        || name.to_ascii_lowercase().ends_with(".localhost");
-    if is_ours {
-        return Ok(());
-    }
-    Err(Problem::forbidden(format!("this console is not known as `{host}`"))
-        .next(format!("open http://{http}/ instead")))
 }
 
 /// Refuses a form that another page sent.

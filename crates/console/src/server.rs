@@ -4,7 +4,7 @@
 //! Law: no answer leaves without the headers that keep a page to itself: nothing inline, nothing
 //! from elsewhere, in nobody's frame, kept in no cache.
 
-use crate::access::{Access, Token, check_form, check_host};
+use crate::access::{Access, Token, check_form};
 use crate::act::{self, Done};
 use crate::admin::Admin;
 use crate::held::HeldSecrets;
@@ -58,7 +58,6 @@ pub(crate) struct Shared {
     broker: Channel,
     pub(crate) signs_in: bool,
     pub(crate) access: Access,
-    pub(crate) http: SocketAddr,
     pub(crate) token: Token,
     pub(crate) outcomes: Outcomes,
     pub(crate) held: HeldSecrets,
@@ -74,7 +73,6 @@ impl Console {
             broker: options.broker,
             signs_in: options.signs_in,
             access: options.access,
-            http: options.http,
             token: Token::new(),
             outcomes: Outcomes::default(),
             held: HeldSecrets::default(),
@@ -167,7 +165,6 @@ async fn answer(
 }
 
 async fn get(shared: &Arc<Shared>, request: &Request) -> Result<Response, Problem> {
-    check_host(shared.http, request.header("host"))?;
     match request.parts.split_first() {
         Some((first, [name])) if first == "assets" => {
             crate::assets::find(name).ok_or_else(|| Problem::not_found("there is no such file"))
@@ -188,7 +185,6 @@ async fn get(shared: &Arc<Shared>, request: &Request) -> Result<Response, Proble
 }
 
 async fn post(shared: &Arc<Shared>, request: &Request) -> Result<Response, Problem> {
-    check_host(shared.http, request.header("host"))?;
     match request.parts.first().map(String::as_str) {
         Some("theme") => return theme(shared, request),
         Some("sign-out") => return sign_in::leave(shared, request),

@@ -166,25 +166,6 @@ async fn attack_36_a_form_of_somebody_else_does_nothing() {
 }
 
 #[tokio::test]
-async fn a_page_that_borrowed_a_name_reads_nothing() {
-    let console = console(Access::On);
-    for (host, status) in [
-        ("127.0.0.1:1", StatusCode::OK),
-        ("localhost:8080", StatusCode::OK),
-        ("[::1]:8080", StatusCode::OK),
-        ("danube.localhost", StatusCode::OK),
-        ("evil.example", StatusCode::FORBIDDEN),
-        ("127.0.0.1.evil.example:1", StatusCode::FORBIDDEN),
-    ] {
-        let answer = ask(&console, Method::GET, "/operations", &[("host", host)], "").await;
-        assert_eq!(answer.status, status, "{host}");
-        // As HTTP/2 has it.
-        let target = format!("https://{host}/operations");
-        assert_eq!(ask(&console, Method::GET, &target, &[], "").await.status, status, "{host}");
-    }
-}
-
-#[tokio::test]
 async fn a_read_only_console_offers_and_does_nothing() {
     let console = console(Access::ReadOnly);
     let page = get(&console, "/operations/topics/create").await.text;

@@ -36,7 +36,7 @@ impl Drop for Process {
 fn the_http_listener_refuses_foreign_names_and_origins() {
     let node = Node::start_with(&["--advertised-addr", "queue.example:6650"]);
     let at = address(&node.addresses().http);
-    for target in ["GET /metrics", "GET /healthz", "GET /readyz"] {
+    for target in ["GET /metrics", "GET /healthz", "GET /readyz", "GET /operations"] {
         for host in [at, "localhost:8080", "queue.example:8080"] {
             assert_eq!(status(at, target, host, "", b""), 200, "{target} at {host}");
         }
