@@ -9,6 +9,7 @@ use danube_core::{WallMs, text};
 use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -42,7 +43,7 @@ pub(super) struct Line<'a> {
 impl Audit {
     pub(super) fn open(path: Option<&Path>) -> Result<Audit, Failure> {
         let open = |path: &Path| {
-            OpenOptions::new().create(true).append(true).open(path).map_err(|error| {
+            OpenOptions::new().create(true).append(true).mode(0o600).open(path).map_err(|error| {
                 Failure::refused(format!(
                     "audit log `{}` cannot be opened: {error}",
                     path.display()

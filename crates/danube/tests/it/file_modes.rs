@@ -49,3 +49,13 @@ fn other_users_can_reach_the_ca_certificate_and_nothing_else() {
         .map(|name| mode(&node.data_dir().join(name)));
     assert_eq!(modes, ["711", "755", "644", "600", "700", "700"]);
 }
+
+#[test]
+fn the_mcp_audit_log_is_created_private() {
+    let (node, home) = (Node::start(), tempfile::tempdir().expect("a directory"));
+    let log = home.path().join("audit.jsonl");
+    let mut mcp = std::process::Command::new(UMASK_022[0]);
+    mcp.args(&UMASK_022[1..]).args([crate::harness::DANUBE, "mcp", "--audit-log"]).arg(&log);
+    mcp.args(["--endpoint", &node.addresses().admin]).output().expect("it ends with its input");
+    assert_eq!(mode(&log), "600");
+}
