@@ -100,7 +100,8 @@ class Unit(Case):
             mcp.stdout.readline()
             send(method="notifications/initialized")
             for number in range(1, count + 1):
-                send(id=number, method="tools/call", params={"name": "create_topic", "arguments": {"topic": f"/default/t{number}"}})
+                arguments = {"topic": f"/default/t{number}"}
+                send(id=number, method="tools/call", params={"name": "create_topic", "arguments": arguments})
                 response = json.loads(mcp.stdout.readline())
                 self.assertFalse(response["result"].get("isError"), response)
 
@@ -126,10 +127,10 @@ class Unit(Case):
             "cluster_secret": "the-secret-of-the-brokers-in-this-test",
             "storage": {"journal_file_bytes": 4 << 20},
         }))
-        brokers = [
-            self.spawn_member(index, self.sandbox(f"ReadWritePaths={data} {shared}", KILL_ON_FILTERED_CALL), "--config-file", config)
-            for index, data in enumerate(self.data)
-        ]
+        brokers = []
+        for index, data in enumerate(self.data):
+            sandbox = self.sandbox(f"ReadWritePaths={data} {shared}", KILL_ON_FILTERED_CALL)
+            brokers.append(self.spawn_member(index, sandbox, "--config-file", config))
         self.ready(*brokers)
         self.credentials = ["--ca", self.data[0] / "tls/ca.pem", "--token-file", self.data[0] / "tls/bootstrap_admin.token"]
         self.danube(f"ctl cluster storage shared-fs --root {shared}")

@@ -12,6 +12,7 @@ mod newcomer;
 mod observability;
 mod package;
 mod python_tasks;
+mod ruff;
 mod test;
 pub mod tour;
 
@@ -34,6 +35,7 @@ pub const STEPS: &[Step] = &[
     Step { name: "fmt", about: "every Rust file is laid out by rustfmt", run: fmt::run },
     Step { name: "clippy", about: "no lint fires, fences included", run: clippy::run },
     Step { name: "fence", about: "each line of the pure crates' fence bites", run: clippy::fence },
+    Step { name: "ruff", about: "no lint fires in new Python files", run: ruff::run },
     Step { name: "test", about: "unit, property and process tests", run: test::run },
     Step { name: "binary", about: "the danube binary builds", run: clients::binary },
     Step { name: "rust-client", about: "the published Rust client works", run: clients::rust },
