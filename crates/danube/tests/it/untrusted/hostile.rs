@@ -1,0 +1,544 @@
+//! Property: no text, in any argument of any operation or stored anywhere, panics anything or stops
+//! being text in a view, an error, a page, a suggested command or a log.
+//!
+//! The arguments come from the list of operations, so a new one is covered without a change here.
+//! `PROPTEST_CASES` sets the number of generated texts beside the fixed ones.
+
+use super::interfaces::{
+    Arguments, Browser, Direct, Mcp, Page, ctl_operation, example, object, operation, start_broker,
+};
+use super::mocks::Mocks;
+use crate::harness::{Node, danube};
+use crate::wire::{Wire, message, within};
+use danube_core::text::is_unsafe;
+use danube_ops::{Effect, ErrorKind, OPS, Op};
+use danube_sdk::{Client, NewMessage, Position};
+use danube_wire::proto::danube_admin::ExplainConsumerStallRequest;
+use proptest::prelude::*;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// Starts a line of its own if a line break is not escaped.
+const CONTROL: &str = "a\nFORGED\r\u{1b}[2J\u{9b}\u{202e}\u{2028}b";
+/// A valid name for a subscription. A shell that runs it prints `EXPANDED` and does nothing else.
+const SHELL: &str = "-a b;echo EXPAN$(echo DED) `echo EXPAN`DED '\"<img src=x>&amp;\u{202e}: #";
+/// The same without a character that needs `$'...'`.
+const PLAIN_SHELL: &str = "my sub;echo EXPAN$(echo DED)";
+/// Longest line of any output but a document.
+const LINE_LEN_MAX: usize = 32 << 10;
+/// Operations whose view is a document with whole values.
+const DOCUMENTS: [&str; 5] =
+    ["export", "metadata_get", "metadata_list", "schemas_get", "topics_infer_schema"];
+const JOBS: &str = "/default/agent-jobs";
+
+/// Returns the texts. The first three go through every interface, the others through the views.
+fn hostile_texts() -> Vec<String> {
+    let fragments = [
+        "\0",
+        "\nFORGED",
+        "\u{1b}]0;x\u{7}",
+        "\u{2066}",
+        "'",
+        "\"",
+        "\\",
+        "`echo EXPAN`DED",
+        "%2e",
+        "%",
+        "{0:99999}",
+        "<img ",
+        "</textarea>",
+        "ä",
+        "\u{1f600}",
+        " ",
+        "=",
+        "*",
+        "9999999999",
+    ];
+    let fragment = prop::sample::select(fragments.to_vec());
+    let repeats = prop_oneof![3 => Just(1), 1 => 2..3_000_usize];
+    let text = (prop::collection::vec(fragment, 1..8), repeats);
+    let text = text.prop_map(|(parts, repeats)| parts.concat().repeat(repeats));
+    let (cases, mut runner) = match std::env::var("PROPTEST_CASES") {
+        Ok(cases) => (cases.parse().expect("a number"), TestRunner::default()),
+        Err(_) => (2, TestRunner::deterministic()),
+    };
+    let generated = (0..cases).map(|_| text.new_tree(&mut runner).expect("a text").current());
+    let long = ["x".repeat(70_000), "ä ".repeat(1_300)];
+    let fixed = [CONTROL, SHELL, &long[0], &long[1], PLAIN_SHELL, "..", "\0"];
+    fixed.map(str::to_owned).into_iter().chain(generated).collect()
+}
+
+fn schema_with(text: &str) -> String {
+    let properties = json!({text: {"enum": [text]}});
+    json!({"type": "object", "properties": properties, "required": [text]}).to_string()
+}
+
+/// Returns manifests with `text` in each kind of place. JSON is YAML.
+fn manifests_with(text: &str) -> Vec<String> {
+    let topic = |key: &str, value: Value| json!({"topics": [{"name": "/default/declared", "intent": "task_queue", key: value}]});
+    let schema = |subject: &str, description: &str| {
+        let definition = schema_with("a");
+        json!({"schemas": [{
+            "subject": subject, "type": "json_schema", "definition": definition,
+            "description": description,
+        }]})
+    };
+    let manifests = [
+        json!({text: text}),
+        json!({"metadata": {"owner": text}, "namespaces": [text]}),
+        json!({"topics": [{"name": text}], "templates": [{"pattern": text}]}),
+        json!({"roles": [{"name": text, "permissions": ["Lookup"]}]}),
+        topic("labels", json!({"label": text})),
+        topic("subscriptions", json!([{"name": text}])),
+        topic("schedules", json!({"tick": {"every": "1h", "message": text, "key": text}})),
+        schema(text, ""),
+        schema("declared", text),
+    ];
+    manifests.iter().map(Value::to_string).chain([text.to_owned()]).collect()
+}
+
+struct Bench {
+    node: Node,
+    direct: Direct,
+    mcp: Mcp,
+    /// Absent if the broker speaks TLS.
+    browser: Option<Browser>,
+    mocks: Mocks,
+    directory: TempDir,
+    /// Every shell command that a page has suggested.
+    commands: BTreeSet<String>,
+    /// Collected, so that one run shows every place that is wrong.
+    faults: BTreeSet<String>,
+}
+
+impl Bench {
+    async fn start(flags: &[&str]) -> Bench {
+        let node = start_broker(flags);
+        Bench {
+            direct: Direct::connect(&node),
+            mcp: Mcp::start(&node, "--allow-destructive"),
+            browser: node.addresses().http.starts_with("http://").then(|| Browser::open(&node)),
+            mocks: Mocks::start().await,
+            directory: tempfile::tempdir().expect("a temporary directory"),
+            commands: BTreeSet::new(),
+            faults: BTreeSet::new(),
+            node,
+        }
+    }
+
+    /// Returns the values of an argument that names a server or a path, with `text` in them. All of
+    /// them stay on the mocks or in the temporary directory.
+    fn confined(&self, op: &Op, argument: &str, text: &str) -> Option<Vec<Value>> {
+        let (s3, valkey) = (self.mocks.s3, self.mocks.valkey);
+        let options = |name: &str, value: &str| -> Value {
+            let mut options = object(json!({
+                "endpoint": format!("http://{s3}"), "access_key": "key", "secret_key": "key",
+                "region": "here",
+            }));
+            options.insert(name.into(), value.into());
+            let pair = |(name, value): (&String, &Value)| {
+                format!("{name}={}", value.as_str().unwrap_or(""))
+            };
+            options.iter().map(pair).collect()
+        };
+        Some(match (op.name().as_str(), argument) {
+            ("cluster_storage_object_store", "root") => {
+                vec![format!("refused/{text}").into(), format!("refused{text}").into()]
+            }
+            ("cluster_storage_object_store", "options") => vec![
+                options("access_key", text),
+                options("secret_key", text),
+                options("session_token", text),
+                options("region", text),
+                options("endpoint", &format!("http://{s3}/refused/{text}")),
+                options(text, "value"),
+            ],
+            ("cluster_storage_shared_fs", "root") => {
+                vec![format!("{}/absent-{text}", self.directory.path().display()).into()]
+            }
+            ("cluster_write_buffer_enable", "endpoints") => {
+                vec![json!([format!("redis://{valkey}/{text}")])]
+            }
+            ("cluster_add_node", "node_addr") => vec![format!("{s3}/{text}").into()],
+            _ => return None,
+        })
+    }
+
+    /// Returns the example of `op`, with what it takes from a file given as text, and with
+    /// [`confined`](Self::confined) servers and paths.
+    fn base(&self, op: &Op) -> Arguments {
+        let mut base = example(op);
+        for argument in op.command().get_arguments() {
+            let name = argument.get_id().as_str();
+            let kind = format!("{:?}", argument.get_value_names());
+            let is_address = ["URL", "HOST", "ADDR", "PATH", "DIR", "BUCKET", "ENDPOINT"]
+                .iter()
+                .any(|word| kind.contains(word));
+            match (name, self.confined(op, name, "plain")) {
+                (_, Some(mut values)) => base.insert(name.into(), values.remove(0)),
+                ("manifest", _) => {
+                    base.insert(name.into(), manifests_with("plain")[4].clone().into())
+                }
+                ("schema", _) => base.insert(name.into(), schema_with("a").into()),
+                ("schema_type", _) => base.insert(name.into(), "json_schema".into()),
+                _ => {
+                    let leaves = is_address || danube_ops::secret::is_secret(argument);
+                    assert!(!leaves, "add `{name}` of {} to `confined`", op.name());
+                    None
+                }
+            };
+        }
+        base
+    }
+
+    /// Returns calls of `op` with `text` in one argument each, and that argument's name.
+    fn calls(&self, op: &Op, text: &str) -> Vec<(String, Arguments)> {
+        let (base, schema, command) = (self.base(op), op.input_schema(), op.command());
+        let mut calls = Vec::new();
+        for argument in command.get_arguments() {
+            let name = argument.get_id().as_str();
+            let property = &schema["properties"][name];
+            let is_pair = format!("{:?}", argument.get_value_names()).contains('=');
+            let values = match name {
+                _ if property.is_null() || property["type"] == "boolean" => continue,
+                // The argument parser refuses these, whatever the text is.
+                _ if text != CONTROL
+                    && (property["type"] == "integer" || property["enum"].is_array()) =>
+                {
+                    continue;
+                }
+                _ if let Some(values) = self.confined(op, name, text) => values,
+                "manifest" => manifests_with(text).into_iter().map(Value::from).collect(),
+                "schema" => vec![schema_with(text).into(), text.into()],
+                _ if is_pair => {
+                    vec![format!("k{}={text}", text.len()).into(), format!("{text}=1").into()]
+                }
+                _ => vec![text.into()],
+            };
+            for value in values {
+                let mut arguments = base.clone();
+                arguments.insert(name.into(), value);
+                // Otherwise a manifest would never be applied.
+                if name == "manifest" {
+                    arguments.remove("dry_run");
+                }
+                calls.push((name.to_owned(), arguments));
+            }
+        }
+        calls
+    }
+
+    fn fault(&mut self, place: &str, what: &str, text: &str) {
+        if !self.faults.iter().any(|known| known.starts_with(&format!("{place}: {what}"))) {
+            self.faults
+                .insert(format!("{place}: {what}: {}", danube_core::text::excerpt(text, 300)));
+        }
+    }
+
+    /// Checks text that goes to a terminal or a log.
+    fn check_text(&mut self, place: &str, text: &str, line_len_max: usize) {
+        for line in text.split('\n') {
+            if line.chars().any(|c| is_unsafe(c) && c != '\t') {
+                self.fault(place, "control character", line);
+            }
+            if line.trim_start().starts_with("FORGED") {
+                self.fault(place, "forged line", line);
+            }
+            if line.len() > line_len_max {
+                self.fault(place, "not truncated", line);
+            }
+            if line.contains("panicked") {
+                self.fault(place, "panic", line);
+            }
+        }
+    }
+
+    fn check_page(&mut self, place: &str, page: &Page) {
+        if page.status == 500 || page.html.contains("<img") {
+            self.fault(place, "markup or server error", &page.html);
+        }
+        // Form values keep their characters, and line breaks are only white space in HTML.
+        let pieces = page.html.split_inclusive('>').filter(|it| !it.ends_with("</textarea>"));
+        for text in pieces.filter_map(|piece| piece.split('<').next()) {
+            let text = text.replace("\r\n", "_").replace('\n', "_");
+            self.check_text(place, &text, usize::MAX);
+        }
+        for link in page.between(" href=\"", "\"") {
+            let path =
+                link.split('?').next().unwrap_or_default().to_lowercase().replace("%2e", ".");
+            if path.split('/').any(|segment| segment == "." || segment == "..") {
+                self.fault(place, "link that a browser resolves elsewhere", &link);
+            }
+        }
+        let commands = page.between("<code>danube ", "</code>");
+        self.commands.extend(commands.iter().map(|command| format!("danube {command}")));
+    }
+
+    async fn check_direct(&mut self, place: &str, op: &'static Op, arguments: &Arguments) {
+        let is_document = DOCUMENTS.contains(&op.name().as_str());
+        let remarks: Vec<String> = match self.direct.run(op, arguments).await {
+            Ok(reply) => {
+                let len_max = if is_document { usize::MAX } else { LINE_LEN_MAX };
+                self.check_text(place, &reply.text, len_max);
+                reply.notes.into_iter().chain(reply.partial).chain(reply.refused).collect()
+            }
+            Err(error) => {
+                if error.kind == ErrorKind::Unreachable {
+                    self.fault(place, "no answer", &error.message);
+                }
+                error.help.into_iter().chain([error.message]).collect()
+            }
+        };
+        self.check_text(place, &remarks.join("\n"), LINE_LEN_MAX);
+    }
+
+    fn check_mcp_and_console(&mut self, place: &str, op: &Op, arguments: &Arguments) {
+        let response = self.mcp.call(op, arguments);
+        let text = response["result"]["content"][0]["text"].as_str().expect("a result");
+        let len_max = if response["result"]["isError"] == true { LINE_LEN_MAX } else { usize::MAX };
+        self.check_text(&format!("MCP {place}"), text, len_max);
+        for page in self.browser.as_ref().map(|it| it.submit(op, arguments)).unwrap_or_default() {
+            self.check_page(&format!("console {place}"), &page);
+        }
+    }
+
+    /// Sends each text through each argument of each of these operations.
+    async fn feed(&mut self, texts: &[String], wanted: impl Fn(&Op) -> bool) {
+        for op in OPS.iter().filter(|op| wanted(op)) {
+            for (number, text) in texts.iter().enumerate() {
+                for (name, arguments) in self.calls(op, text) {
+                    let place = format!("{} {name}", op.name());
+                    self.check_direct(&place, op, &arguments).await;
+                    if number < 3 {
+                        self.check_mcp_and_console(&place, op, &arguments);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Shows what is stored, through every operation that reads, in every interface.
+    async fn view_all(&mut self) {
+        let reads = OPS.iter().filter(|op| op.spec.effect == Effect::Read);
+        let mut calls: Vec<_> = reads.map(|op| (op, self.base(op))).collect();
+        for (name, arguments) in [
+            ("topics_peek", json!({"topic": JOBS, "count": 100})),
+            ("topics_peek", json!({"topic": format!("{JOBS}-dlq"), "count": 100})),
+            ("topics_replay_dlq", json!({"topic": format!("{JOBS}-dlq"), "dry_run": true})),
+            ("topics_why", json!({"topic": JOBS})),
+            ("topics_describe", json!({"topic": "/default/declared"})),
+            ("topics_explain", json!({"topic": "/default/declared"})),
+            ("tasks_list", json!({})),
+            ("brokers_connections", json!({})),
+            ("brokers_logs", json!({"limit": 1_000})),
+            ("security_audit_tail", json!({"count": 500})),
+            ("security_bindings_list", json!({})),
+            ("metadata_list", json!({})),
+            ("export", json!({})),
+        ] {
+            calls.push((operation(name), object(arguments)));
+        }
+        for (op, arguments) in calls {
+            let place = format!("stored {}", op.name());
+            self.check_direct(&place, op, &arguments).await;
+            self.check_mcp_and_console(&place, op, &arguments);
+        }
+        for (path, page) in self.browser.as_ref().map(Browser::crawl).unwrap_or_default() {
+            let is_named = path.contains("/subscriptions/") || path.starts_with("/schemas/");
+            if is_named && page.status != 200 {
+                self.fault("console", "broken link", &path);
+            }
+            if path != "/metrics" {
+                self.check_page("console", &page);
+            } else if page.html.lines().any(|it| !it.starts_with(['#', 'd', 'p'])) {
+                self.fault("metrics", "forged line", &page.html);
+            }
+        }
+    }
+
+    /// Runs every suggested command in a shell in which `danube` only prints its arguments.
+    fn run_commands(&self) -> String {
+        let commands = self.commands.iter().map(|command| format!("{command}\n"));
+        let script = "PATH=\ndanube() { printf '[%s]' \"$@\"; echo; }\n".to_owned();
+        let path = self.directory.path().join("suggested.sh");
+        std::fs::write(&path, script + &commands.collect::<String>()).expect("it can be written");
+        let mut shell = std::process::Command::new("sh");
+        let output =
+            shell.arg(path).current_dir(&self.directory).output().expect("there is a shell");
+        assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn finish(mut self) {
+        self.check_text("MCP audit log", &self.mcp.audit_log(), LINE_LEN_MAX);
+        self.node.kill();
+        self.check_text("broker log", &self.node.stderr(), LINE_LEN_MAX);
+        let faults: Vec<_> = self.faults.iter().map(String::as_str).collect();
+        // The broker's log is not printed when it is gone before the assertion.
+        drop(self.node);
+        assert!(faults.is_empty(), "{}", faults.join("\n"));
+    }
+}
+
+/// Makes what the examples of the operations refer to.
+async fn prepare(direct: &Direct) {
+    let strict = json!({"type": "object", "additionalProperties": false}).to_string();
+    let manifest = json!({
+        "namespaces": ["agents"],
+        "templates": [{"pattern": "/agents/**", "intent": "task_queue"}],
+        "schemas": [{"subject": "orders-value", "type": "json_schema", "definition": strict}],
+        "topics": [
+            {"name": JOBS, "intent": "task_queue", "subscriptions": [{"name": "worker-pool"}]},
+            {"name": "/default/orders", "intent": "event_stream"},
+        ],
+    });
+    direct.must("apply", json!({"manifest": manifest.to_string()})).await;
+    let policy = json!({"topic": JOBS, "subscription": "worker-pool", "max_redelivery_count": 0});
+    direct.must("topics_set_failure_policy", policy).await;
+    let validation = json!({
+        "topic": "/default/orders", "subject": "orders-value", "validation_policy": "warn",
+        "enable_payload_validation": true,
+    });
+    direct.must("topics_configure_schema", validation).await;
+}
+
+/// Stores text that only clients can send: names of producers and consumers, keys, attributes,
+/// payloads and reasons of failures. Each message ends as a dead letter.
+async fn publish_and_fail(bench: &Bench, texts: &[String]) {
+    let url = &bench.node.addresses().broker;
+    let client = Client::connect(url).await.expect("connected");
+    let producer = client.producer(JOBS).name(SHELL).open().await.expect("opened");
+    let consumer = client.consumer(JOBS, "worker-pool").name(SHELL).shared();
+    let consumer = consumer.start(Position::Earliest).subscribe().await.expect("subscribed");
+    for text in texts {
+        let key = &text[..text.floor_char_boundary(danube_wire::limit::ROUTING_KEY_LEN_MAX)];
+        let message =
+            NewMessage::new(json!({text: text}).to_string()).key(key).attribute(key, text);
+        let message = message.attribute(danube_core::task::attribute::ROOT, text);
+        producer.send_message(message).await.expect("stored");
+        let received = within("a message", consumer.next()).await.expect("received");
+        consumer.nack(&received, Duration::ZERO, text).await.expect("refused");
+    }
+    consumer.close().await;
+    let letters = json!({"topic": format!("{JOBS}-dlq"), "count": 1_000});
+    let count = async || bench.direct.must("topics_peek", letters.clone()).await.data;
+    within("the dead letters", async {
+        while count().await.as_array().map(Vec::len) != Some(texts.len()) {}
+    })
+    .await;
+    for text in texts {
+        let id = producer.send_message(NewMessage::new(text.clone())).await.expect("stored");
+        let task = format!("{JOBS}@{}", id.offset());
+        bench.direct.must("tasks_park", json!({"task": task, "reason": text})).await;
+    }
+
+    // Under `warn` the broker logs the offending key.
+    let schema = bench.direct.must("schemas_get", json!({"subject": "orders-value"})).await.data;
+    let mut wire = Wire::connect(url).await;
+    let id = wire.create_producer("/default/orders", "p").await.expect("a producer");
+    let mut order = message("/default/orders", id, "p", json!({CONTROL: 1}).to_string().into());
+    (order.schema_id, order.schema_version) = (schema["schema_id"].as_u64(), Some(1));
+    wire.send(order).await.expect("accepted with a warning");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hostile_text_stays_text_in_every_operation_and_every_view() {
+    let mut bench = Bench::start(&["--log-level", "info,danube_broker=debug"]).await;
+    let texts = hostile_texts();
+    prepare(&bench.direct).await;
+    publish_and_fail(&bench, &texts).await;
+    bench.feed(&texts, |op| op.spec.effect == Effect::Write).await;
+    bench.feed(&texts, |op| op.spec.effect == Effect::Read).await;
+    bench.view_all().await;
+
+    // An export holds every stored name exactly.
+    let exported = bench.direct.must("export", json!({})).await.text;
+    let difference = bench.direct.must("diff", json!({"manifest": exported})).await;
+    assert_eq!(difference.refused, None, "{}", difference.text);
+
+    let request =
+        ExplainConsumerStallRequest { topic: JOBS.into(), subscription: PLAIN_SHELL.into() };
+    bench.direct.must("topics_publish", json!({"topic": JOBS, "message": "waits"})).await;
+    let mut topics = bench.direct.0.topics().await.expect("connected");
+    let stall = topics.explain_consumer_stall(request).await.expect("explained").into_inner();
+    let (_, command) = stall.suggestions[0].split_once(": ").expect("advice and a command");
+    assert!(command.ends_with(&format!("'{PLAIN_SHELL}'")), "{command}");
+
+    bench.feed(&texts, |op| op.spec.effect == Effect::Destructive).await;
+    let printed = bench.run_commands();
+    assert!(!printed.contains("EXPANDED"), "a suggested command runs stored text");
+    assert!(
+        printed.contains(&format!("[consume][--topic][{JOBS}][--subscription][{PLAIN_SHELL}]"))
+    );
+    assert!(bench.node.stderr().contains("taken all the same"), "the warning was logged");
+    bench.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hostile_text_stays_text_in_security_operations_and_the_audit_log() {
+    let flags = [
+        "--auth-mode",
+        "auto-tls",
+        "--log-format",
+        "json",
+        "--log-level",
+        "info,danube_broker=debug",
+    ];
+    let mut bench = Bench::start(&flags).await;
+    let is_security = |op: &Op| op.spec.path.0.starts_with("security");
+    bench
+        .feed(&hostile_texts(), |op| is_security(op) && op.spec.effect != Effect::Destructive)
+        .await;
+    bench.view_all().await;
+    bench
+        .feed(&hostile_texts(), |op| is_security(op) && op.spec.effect == Effect::Destructive)
+        .await;
+    let tail = bench.direct.must("security_audit_tail", json!({"count": 500})).await.data;
+    let lines = tail.as_array().expect("lines").iter().map(Value::to_string);
+    bench.check_text(
+        "audit log",
+        &lines.collect::<Vec<_>>().join("\n").replace('\u{202e}', ""),
+        LINE_LEN_MAX,
+    );
+    assert_eq!(bench.direct.must("security_audit_verify", json!({})).await.refused, None);
+    bench.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_command_line_prints_no_control_character_and_its_documents_keep_whole_values() {
+    let mut bench = Bench::start(&[]).await;
+    prepare(&bench.direct).await;
+    let (long, key) = ("x".repeat(70_000), format!("{CONTROL}{}", "k".repeat(10_000)));
+    let publish = json!({"topic": JOBS, "message": CONTROL, "key": key});
+    bench.direct.must("topics_publish", publish).await;
+    let mut runs = Vec::new();
+    for format in ["text", "json", "yaml"] {
+        let peek = object(json!({"topic": JOBS}));
+        runs.push(ctl_operation(&bench.node, operation("topics_peek"), &peek, format));
+    }
+    let peeked: Value = serde_json::from_str(&runs[1].stdout).expect("JSON");
+    assert_eq!(peeked[0]["routing_key"], key);
+    let url = &bench.node.addresses().broker;
+    let consume =
+        ["consume", "--service-addr", url, "--topic", JOBS, "-m", "worker-pool", "--count", "1"];
+    runs.push(danube(&consume));
+    assert!(runs.iter().all(|run| run.code == 0 && run.stdout.contains("FORGED")), "{runs:?}");
+    // Refusals by the argument parser, by a value's own parser, and by an operation.
+    for text in [CONTROL, &long] {
+        runs.push(danube(&[text]));
+        for name in ["count", "from", "topic"] {
+            let mut peek = object(json!({"topic": JOBS}));
+            peek.insert(name.into(), text.into());
+            runs.push(ctl_operation(&bench.node, operation("topics_peek"), &peek, "text"));
+        }
+    }
+    assert!(runs[4..].iter().all(|run| run.code == 2), "{runs:?}");
+    for run in runs {
+        bench.check_text("command line", &(run.stdout + &run.stderr), LINE_LEN_MAX);
+    }
+    bench.finish();
+}
