@@ -21,6 +21,7 @@ fn new_and_existing_directories_become_private_and_shared_storage_does_not() {
     let catalog = data.join("raft").join(danube_broker::CATALOG_FILE_NAME);
     let paths = [&data, &data.join("raft"), &wal, &catalog];
     assert_eq!(paths.map(|path| mode(path)), ["700", "700", "700", "600"]);
+    assert_eq!(mode(&wal.join("started")), "600");
     assert_eq!(mode(&home.path().join("volume")), "755");
 
     // As earlier releases left them.
