@@ -20,7 +20,6 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use danube_ops::Channel;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +32,6 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; i
 /// What a console is made with.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Where it is served.
-    pub http: SocketAddr,
     /// The broker, which is in the same process.
     pub broker: Channel,
     /// Whether the broker wants to know who asks.

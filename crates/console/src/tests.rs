@@ -9,7 +9,6 @@ use crate::server::{Console, Options, answer_to};
 use axum::body::to_bytes;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use danube_ops::Channel;
-use std::net::SocketAddr;
 use tokio_util::sync::CancellationToken;
 
 const HOSTILE: &str = "<script>alert('x')</script>\"&";
@@ -18,10 +17,9 @@ const HOSTILE: &str = "<script>alert('x')</script>\"&";
 const NOBODY: &str = "127.0.0.1:1";
 
 fn console(access: Access) -> Console {
-    let address: SocketAddr = NOBODY.parse().expect("an address");
     let stopping = CancellationToken::new();
     let broker = Channel::from_static("http://127.0.0.1:1").connect_lazy();
-    Console::new(Options { http: address, broker, signs_in: false, access, stopping })
+    Console::new(Options { broker, signs_in: false, access, stopping })
 }
 
 struct Answer {

@@ -103,8 +103,8 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     }
     let signs_in = certificates.is_some();
     let console = move |broker: Inside| {
-        let Inside { addresses, stopping, channel } = broker;
-        let options = Options { http: addresses.http, broker: channel, signs_in, access, stopping };
+        let Inside { stopping, channel, .. } = broker;
+        let options = Options { broker: channel, signs_in, access, stopping };
         Console::new(options).router()
     };
     crate::migrate::run(settings.broker.log_dir()).await?;
