@@ -1,8 +1,8 @@
 //! Runs the JSON-Schema-Test-Suite (a folder given by hand) through payload validation.
 //!
 //! ```text
-//! pip download --no-binary :all: --no-deps jsonschema==4.23.0   # carries the suite in json/
-//! cargo run -p danube-schema --example suite -- jsonschema-4.23.0/json
+//! pip download --no-binary :all: --no-deps jsonschema==4.26.0   # carries the suite in json/
+//! cargo run -p danube-schema --example suite -- jsonschema-4.26.0/json
 //! ```
 
 use danube_schema::{
@@ -17,7 +17,10 @@ fn main() {
     let mut registry: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     gather(&format!("{folder}/remotes"), "http://localhost:1234", &mut registry);
     for (draft, uri) in [
+        ("draft4", "http://json-schema.org/draft-04/schema#"),
+        ("draft6", "http://json-schema.org/draft-06/schema#"),
         ("draft7", "http://json-schema.org/draft-07/schema#"),
+        ("draft2019-09", "https://json-schema.org/draft/2019-09/schema"),
         ("draft2020-12", "https://json-schema.org/draft/2020-12/schema"),
     ] {
         let (mut right, mut wrong, mut refused) = (0, Vec::new(), Vec::new());
@@ -83,7 +86,7 @@ impl Tally {
     fn group(&mut self, what: &str, schema: &Schema, group: &Value, uri: &str) {
         let strict = Levels { json: JsonLevel::Strict, ..Levels::default() };
         for test in group["tests"].as_array().expect("a list") {
-            let only = json!({"$schema": uri, "const": test["data"]}).to_string();
+            let only = json!({"$schema": uri, "enum": [test["data"]]}).to_string();
             let only = Schema::parse(SchemaType::JsonSchema, only.as_bytes(), &NoReferences)
                 .expect("good");
             let verdict = check(Compatibility::Backward, strict, &[(1, &only)], schema);

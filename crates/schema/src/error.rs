@@ -5,6 +5,25 @@ use danube_core::schema::SchemaType;
 use std::fmt;
 use thiserror::Error;
 
+/// Most characters of a value that a message quotes.
+const EXCERPT_LEN_MAX: usize = 100;
+/// Most characters of a path or a sentence in an error or a verdict.
+const TEXT_LEN_MAX: usize = 2_000;
+
+/// Returns the beginning of a value for a message.
+pub(crate) fn excerpt(text: &str) -> String {
+    cut(text, EXCERPT_LEN_MAX).unwrap_or_else(|| text.to_owned())
+}
+
+/// Bounds a text that quotes parts of a definition.
+pub(crate) fn truncate(text: String) -> String {
+    cut(&text, TEXT_LEN_MAX).unwrap_or(text)
+}
+
+fn cut(text: &str, len_max: usize) -> Option<String> {
+    text.char_indices().nth(len_max).map(|(end, _)| format!("{}…", &text[..end]))
+}
+
 /// Why a definition was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -56,7 +75,7 @@ pub enum SchemaError {
 
 impl SchemaError {
     pub(crate) fn syntax(kind: SchemaType, why: impl Into<String>) -> SchemaError {
-        SchemaError::Syntax { kind, why: why.into() }
+        SchemaError::Syntax { kind, why: truncate(why.into()) }
     }
 
     pub(crate) fn invalid(
@@ -64,7 +83,7 @@ impl SchemaError {
         path: impl Into<String>,
         why: impl Into<String>,
     ) -> SchemaError {
-        SchemaError::Invalid { kind, path: path.into(), why: why.into() }
+        SchemaError::Invalid { kind, path: truncate(path.into()), why: truncate(why.into()) }
     }
 }
 

@@ -22,8 +22,10 @@ mod primitive;
 mod protobuf;
 mod references;
 mod schema;
+mod utf16;
 mod verdict;
 
+pub use avro::AvroJson;
 pub use compatibility::check;
 pub use danube_core::schema::{Compatibility, JsonLevel, Levels, ProtobufLevel, SchemaType};
 pub use error::{PayloadFault, SchemaError};
@@ -35,4 +37,5 @@ pub use limits::{
 };
 pub use references::{NoReferences, References};
 pub use schema::Schema;
+pub use utf16::utf16_to_utf8;
 pub use verdict::{Break, Direction, Verdict, Warning};

@@ -3,6 +3,9 @@
 //! Definitions have fixed bounds, so that a subject cannot be registered on one broker and refused
 //! by the next. Payload bounds are the caller's, with a default.
 
+use crate::error::SchemaError;
+use danube_core::schema::SchemaType;
+
 /// Longest definition, in bytes.
 pub const DEFINITION_LEN_MAX: usize = 512 * 1024;
 
@@ -26,6 +29,35 @@ pub(crate) const CHECK_WORK_MAX: u64 = 5 * COMPARE_WORK_MAX;
 
 /// Nodes that one definition may have once its references are in place.
 pub(crate) const NODES_MAX: usize = 60_000;
+
+/// Bytes of all full names and paths of an Avro or Protobuf definition. One long namespace is
+/// repeated in every name below it.
+pub(crate) const NAMES_LEN_MAX: usize = 16 << 20;
+
+/// Where a definition comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It is being registered or checked, or is the header of a payload. Every limit applies.
+    New,
+    /// The registry has accepted it, possibly before a limit existed.
+    Stored,
+}
+
+impl Origin {
+    /// Applies a limit that stored definitions are exempt from.
+    pub(crate) fn limit(
+        self,
+        kind: SchemaType,
+        what: &'static str,
+        got: usize,
+        max: usize,
+    ) -> Result<(), SchemaError> {
+        if self == Origin::New && got > max {
+            return Err(SchemaError::TooLarge { kind, what, got, max });
+        }
+        Ok(())
+    }
+}
 
 const _: () = assert!(DEFINITION_NESTING_MAX < 128, "serde_json stops at 128 by itself");
 

@@ -1,10 +1,10 @@
 //! The parsed schema: one value that knows its fingerprint, its payloads and its relatives.
 
-use crate::avro::AvroSchema;
+use crate::avro::{AvroJson, AvroSchema};
 use crate::error::{PayloadFault, SchemaError};
 use crate::fingerprint::Fingerprint;
 use crate::json::JsonSchema;
-use crate::limits::{DEFINITION_LEN_MAX, PayloadLimits};
+use crate::limits::{DEFINITION_LEN_MAX, Origin, PayloadLimits};
 use crate::primitive;
 use crate::protobuf::ProtobufSchema;
 use crate::references::References;
@@ -39,6 +39,28 @@ impl Schema {
         definition: &[u8],
         references: &dyn References,
     ) -> Result<Schema, SchemaError> {
+        Schema::parse_from(Origin::New, kind, definition, references)
+    }
+
+    /// Parses a definition that a registry has accepted. Limits that were added after the first
+    /// release do not apply, so every stored definition stays readable.
+    ///
+    /// # Errors
+    /// As [`Schema::parse`].
+    pub fn parse_stored(
+        kind: SchemaType,
+        definition: &[u8],
+        references: &dyn References,
+    ) -> Result<Schema, SchemaError> {
+        Schema::parse_from(Origin::Stored, kind, definition, references)
+    }
+
+    fn parse_from(
+        origin: Origin,
+        kind: SchemaType,
+        definition: &[u8],
+        references: &dyn References,
+    ) -> Result<Schema, SchemaError> {
         if definition.len() > DEFINITION_LEN_MAX {
             return Err(SchemaError::TooLarge {
                 kind,
@@ -50,17 +72,17 @@ impl Schema {
         let plain = |body, word: &str| (body, Fingerprint::of(word.as_bytes()));
         let (body, fingerprint) = match kind {
             SchemaType::Avro => {
-                let avro = AvroSchema::parse(definition, references)?;
+                let avro = AvroSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(avro.canonical().as_bytes());
                 (Body::Avro(Box::new(avro)), fingerprint)
             }
             SchemaType::JsonSchema => {
-                let json = JsonSchema::parse(definition, references)?;
+                let json = JsonSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(json.canonical().as_bytes());
                 (Body::Json(Box::new(json)), fingerprint)
             }
             SchemaType::Protobuf => {
-                let protobuf = ProtobufSchema::parse(definition, references)?;
+                let protobuf = ProtobufSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(protobuf.canonical());
                 (Body::Protobuf(Box::new(protobuf)), fingerprint)
             }
@@ -87,6 +109,11 @@ impl Schema {
             Body::Protobuf(protobuf) => Some(protobuf.root()),
             _ => None,
         }
+    }
+
+    /// Returns whether it is an Avro schema with a logical type that has a natural form.
+    pub fn has_logical_types(&self) -> bool {
+        matches!(&self.body, Body::Avro(avro) if avro.has_logical_types())
     }
 
     /// Checks that `payload` is what the schema describes.
@@ -120,8 +147,21 @@ impl Schema {
         value: &serde_json::Value,
         limits: &PayloadLimits,
     ) -> Result<Vec<u8>, PayloadFault> {
+        self.encode_as(value, AvroJson::Natural, limits)
+    }
+
+    /// Encodes as [`Schema::encode`] does, with Avro values in the given form.
+    ///
+    /// # Errors
+    /// What does not fit, and where.
+    pub fn encode_as(
+        &self,
+        value: &serde_json::Value,
+        form: AvroJson,
+        limits: &PayloadLimits,
+    ) -> Result<Vec<u8>, PayloadFault> {
         match (&self.body, value) {
-            (Body::Avro(avro), _) => avro.encode(value, limits),
+            (Body::Avro(avro), _) => avro.encode(value, form, limits),
             (Body::Protobuf(protobuf), _) => protobuf.encode(value),
             (Body::Json(_), _) => {
                 let text = value.to_string().into_bytes();
@@ -146,8 +186,21 @@ impl Schema {
         payload: &[u8],
         limits: &PayloadLimits,
     ) -> Result<serde_json::Value, PayloadFault> {
+        self.decode_as(payload, AvroJson::Natural, limits)
+    }
+
+    /// Decodes as [`Schema::decode`] does, with Avro values in the given form.
+    ///
+    /// # Errors
+    /// What does not fit, and where.
+    pub fn decode_as(
+        &self,
+        payload: &[u8],
+        form: AvroJson,
+        limits: &PayloadLimits,
+    ) -> Result<serde_json::Value, PayloadFault> {
         match &self.body {
-            Body::Avro(avro) => avro.decode(payload, limits),
+            Body::Avro(avro) => avro.decode(payload, form, limits),
             Body::Protobuf(protobuf) => protobuf.decode(payload, limits),
             Body::Json(_) => {
                 self.validate(payload, limits).map_err(first)?;

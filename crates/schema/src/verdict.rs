@@ -1,5 +1,6 @@
 //! What a compatibility check found: every break, with the version and the place it breaks for.
 
+use crate::error::truncate;
 use crate::limits::FAULTS_MAX;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -98,8 +99,11 @@ impl Verdict {
         self.breaks.is_empty()
     }
 
-    pub(crate) fn break_at(&mut self, found: Break) {
+    pub(crate) fn break_at(&mut self, mut found: Break) {
         if self.breaks.len() < FAULTS_MAX {
+            for text in [&mut found.path, &mut found.old, &mut found.new, &mut found.why] {
+                *text = truncate(std::mem::take(text));
+            }
             self.breaks.push(found);
         } else {
             self.truncated = true;

@@ -40,9 +40,11 @@ const TABLE: &[Row] = &[
         name: "danube-schema",
         ours: &["danube-core"],
         others: Some(&[
+            "fancy-regex",
+            "jiff",
             "jsonschema",
-            "jsonschema-regex",
             "miniz_oxide",
+            "num-bigint",
             "prost",
             "prost-reflect",
             "prost-types",
@@ -76,7 +78,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         name: "danube-ops",
-        ours: &["danube-catalog", "danube-core", "danube-keys", "danube-wire"],
+        ours: &["danube-catalog", "danube-core", "danube-keys", "danube-schema", "danube-wire"],
         others: None,
     },
     Row { name: "danube-console", ours: &["danube-ops"], others: None },

@@ -55,7 +55,8 @@ impl Compiled {
             Fault::not_found(format!("schema subject `{name}` has no version `{version}`"))
         })?;
         let references = Pinned { catalog, version: stored };
-        let parsed = Schema::parse(stored.schema_type, stored.definition.as_bytes(), &references);
+        let parsed =
+            Schema::parse_stored(stored.schema_type, stored.definition.as_bytes(), &references);
         let schema = Arc::new(parsed.map_err(|error| {
             Fault::internal(format!("version {version} of schema subject `{name}`: {error}"))
         })?);

@@ -6,7 +6,7 @@
 use super::datum::Walk;
 use super::{AvroSchema, resolve};
 use crate::error::PayloadFault;
-use crate::limits::{DEFINITION_LEN_MAX, PayloadLimits};
+use crate::limits::{DEFINITION_LEN_MAX, Origin, PayloadLimits};
 use crate::references::NoReferences;
 use crate::verdict::{Direction, Findings, Verdict};
 
@@ -22,7 +22,8 @@ pub(super) fn validate(
     let header = Header::read(&mut walk)?;
     let writer = match header.schema {
         Some(text) if text.len() <= DEFINITION_LEN_MAX => {
-            AvroSchema::parse(text, &NoReferences).map_err(|error| inside(error.to_string()))?
+            AvroSchema::parse(text, &NoReferences, Origin::New)
+                .map_err(|error| inside(error.to_string()))?
         }
         Some(_) => return Err(inside("its schema is too long".into())),
         None => return Err(inside("its header has no `avro.schema`".into())),

@@ -191,17 +191,24 @@ impl<'a> Walk<'a> {
     }
 
     pub(super) fn long(&mut self) -> Result<i64, PayloadFault> {
-        let mut raw = 0_u64;
-        for shift in (0..70).step_by(7) {
-            let byte = self.take(1)?[0];
-            if shift == 63 && byte > 1 {
-                break;
-            }
-            raw |= u64::from(byte & 0x7F) << shift;
-            if byte & 0x80 == 0 {
-                return Ok((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed());
-            }
-        }
-        Err(PayloadFault::new("", "variable-length number has more than 64 bits"))
+        read_long(&mut self.rest)
     }
+}
+
+/// Reads a zigzag number from the front of `bytes`.
+pub(super) fn read_long(bytes: &mut &[u8]) -> Result<i64, PayloadFault> {
+    let mut raw = 0_u64;
+    for shift in (0..70).step_by(7) {
+        let Some(&byte) = bytes.split_off_first() else {
+            return Err(PayloadFault::new("", "needs 1 bytes, the payload has 0 left"));
+        };
+        if shift == 63 && byte > 1 {
+            break;
+        }
+        raw |= u64::from(byte & 0x7F) << shift;
+        if byte & 0x80 == 0 {
+            return Ok((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed());
+        }
+    }
+    Err(PayloadFault::new("", "variable-length number has more than 64 bits"))
 }

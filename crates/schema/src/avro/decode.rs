@@ -1,26 +1,30 @@
 //! One binary datum as a JSON value, by the schema it was written with.
 //!
-//! A value of a union stands by itself, bytes and fixed are texts of the characters U+0000 to
-//! U+00FF, and the floats that JSON cannot write are the texts `NaN`, `Infinity` and `-Infinity`.
+//! [`AvroJson`] says how logical types and unions are written. Other bytes and fixed are texts of the
+//! characters U+0000 to U+00FF, and the floats that JSON cannot write are the texts `NaN`, `Infinity`
+//! and `-Infinity`.
 //! Law: the value is at most in proportion to the payload's length.
 
 use super::datum::Walk;
-use super::{AvroSchema, Kind, TypeId, container};
+use super::{AvroJson, AvroSchema, Kind, TypeId, container};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 use serde_json::{Map, Value};
 
 /// Values that cost no bytes, as nulls in an array, beyond those that the payload pays for.
 const FREE_VALUES_MAX: u64 = 100_000;
+/// Bytes of a name, a symbol or a decimal that count as one further value.
+const TEXT_LEN_PER_VALUE: usize = 256;
 
 pub(super) fn decode(
     schema: &AvroSchema,
     payload: &[u8],
+    form: AvroJson,
     limits: &PayloadLimits,
 ) -> Result<Value, PayloadFault> {
     let paid = FREE_VALUES_MAX.saturating_add(payload.len() as u64);
     let limits = PayloadLimits { work_max: limits.work_max.min(paid), ..*limits };
-    let mut reader = Reader { walk: Walk::new(schema, payload, &limits), schema };
+    let mut reader = Reader { walk: Walk::new(schema, payload, &limits), schema, form };
     let value = reader.datum(schema.root)?;
     match reader.walk.rest.len() {
         0 => Ok(value),
@@ -34,17 +38,29 @@ pub(super) fn decode(
 struct Reader<'a> {
     walk: Walk<'a>,
     schema: &'a AvroSchema,
+    form: AvroJson,
 }
 
 impl Reader<'_> {
     fn datum(&mut self, of: TypeId) -> Result<Value, PayloadFault> {
         self.walk.spend()?;
         let schema = self.schema;
+        let logical = schema.type_of(of).logical.filter(|_| self.form == AvroJson::Natural);
+        let number = |number: i64| match logical.and_then(|logical| logical.show_number(number)) {
+            Some(text) => Value::String(text),
+            None => number.into(),
+        };
+        let binary = |reader: &mut Self, bytes: &[u8]| match logical
+            .and_then(|logical| logical.show_bytes(bytes))
+        {
+            Some(text) => reader.pay_for(&text).map(|()| Value::String(text)),
+            None => Ok(latin(bytes)),
+        };
         Ok(match &schema.type_of(of).kind {
             Kind::Null => Value::Null,
             Kind::Boolean => Value::Bool(self.walk.boolean()?),
-            Kind::Int => self.walk.int()?.into(),
-            Kind::Long => self.walk.long()?.into(),
+            Kind::Int => number(self.walk.int()?.into()),
+            Kind::Long => number(self.walk.long()?),
             Kind::Float => {
                 let bytes = self.walk.take(4)?.try_into().expect("four were taken");
                 let number = f32::from_le_bytes(bytes);
@@ -56,9 +72,11 @@ impl Reader<'_> {
                 let bytes = self.walk.take(8)?.try_into().expect("eight were taken");
                 float(f64::from_le_bytes(bytes))
             }
-            Kind::Bytes => latin(self.walk.bytes()?),
+            Kind::Bytes => self.walk.bytes().and_then(|bytes| binary(self, bytes))?,
             Kind::String => text(self.walk.bytes()?)?.into(),
-            Kind::Fixed { size, .. } => latin(self.walk.take(*size)?),
+            Kind::Fixed { size, .. } => {
+                self.walk.take(*size).and_then(|bytes| binary(self, bytes))?
+            }
             Kind::Enum { symbols, .. } => {
                 let at = self.walk.int()?;
                 let symbol = usize::try_from(at).ok().and_then(|at| symbols.get(at));
@@ -66,6 +84,7 @@ impl Reader<'_> {
                     let why = format!("enum index `{at}` is not below {}", symbols.len());
                     PayloadFault::new("", why)
                 })?;
+                self.pay_for(symbol)?;
                 symbol.as_str().into()
             }
             Kind::Union(branches) => {
@@ -75,7 +94,14 @@ impl Reader<'_> {
                     let why = format!("union index `{at}` is not below {}", branches.len());
                     PayloadFault::new("", why)
                 })?;
-                self.deeper(*branch)?
+                let value = self.deeper(*branch)?;
+                if self.form == AvroJson::Spec && !value.is_null() {
+                    let name = schema.branch_name(*branch);
+                    self.pay_for(name)?;
+                    Value::Object(Map::from_iter([(name.to_owned(), value)]))
+                } else {
+                    value
+                }
             }
             Kind::Array(items) => {
                 let mut listed = Vec::new();
@@ -99,11 +125,17 @@ impl Reader<'_> {
                 for field in fields {
                     let value = self.deeper(field.of);
                     let value = value.map_err(|fault| fault.under(&field.name).under("."))?;
+                    self.pay_for(&field.name)?;
                     entries.insert(field.name.clone(), value);
                 }
                 Value::Object(entries)
             }
         })
+    }
+
+    /// Counts text that the payload does not carry.
+    fn pay_for(&mut self, text: &str) -> Result<(), PayloadFault> {
+        (0..text.len() / TEXT_LEN_PER_VALUE).try_for_each(|_| self.walk.spend())
     }
 
     fn deeper(&mut self, of: TypeId) -> Result<Value, PayloadFault> {

@@ -1,88 +1,109 @@
 //! Checks that the default of a field is a value of the field's type.
 //!
-//! A union's default may match any branch (Avro 1.12; up to 1.11 it had to match the first).
+//! A union's default may match any branch (Avro 1.12; up to 1.11 it had to match the first). Trying
+//! the branches of nested unions multiplies, so the steps are counted.
 
 use super::{AvroSchema, Kind, TypeId};
+use crate::error::excerpt;
+use crate::json::text::whole_numbers;
 use serde_json::Value;
 
-/// The sentence says what is wrong with the default, without the field's name.
-pub(super) fn check(schema: &AvroSchema, of: TypeId, value: &Value) -> Result<(), String> {
-    let shown = shorten(value);
-    let no = |why: String| Err(format!("default `{shown}` {why}"));
-    let of_type = |good: bool| {
-        if good { Ok(()) } else { no(format!("is not a value of type {}", schema.label(of))) }
-    };
-    match &schema.type_of(of).kind {
-        Kind::Null => of_type(value.is_null()),
-        Kind::Boolean => of_type(value.is_boolean()),
-        Kind::Int => of_type(value.as_i64().is_some_and(|number| i32::try_from(number).is_ok())),
-        Kind::Long => of_type(value.is_i64()),
-        // Java writes the special numbers as strings, and readers know them.
-        Kind::Float | Kind::Double => of_type(
-            value.is_number()
-                || matches!(
-                    value.as_str(),
-                    Some("NaN" | "Infinity" | "-Infinity" | "INF" | "-INF")
-                ),
-        ),
-        Kind::String => of_type(value.is_string()),
-        Kind::Bytes => of_type(value.as_str().is_some_and(is_bytes)),
-        Kind::Fixed { size, .. } => of_type(
-            value.as_str().is_some_and(|text| is_bytes(text) && text.chars().count() == *size),
-        ),
-        Kind::Enum { symbols, .. } => {
-            if value.as_str().is_some_and(|symbol| symbols.iter().any(|known| known == symbol)) {
-                return Ok(());
+/// Most steps for all defaults of one definition.
+const STEPS_MAX: u64 = 2_000_000;
+
+pub(super) struct Defaults<'a> {
+    schema: &'a AvroSchema,
+    steps_left: u64,
+}
+
+/// The innermost value that does not fit, and the fields that lead to it, innermost first.
+struct Mismatch<'a> {
+    of: TypeId,
+    value: &'a Value,
+    missing_field: Option<&'a str>,
+    fields: Vec<&'a str>,
+}
+
+impl<'a> Defaults<'a> {
+    pub(super) fn new(schema: &'a AvroSchema) -> Defaults<'a> {
+        Defaults { schema, steps_left: STEPS_MAX }
+    }
+
+    /// The sentence says what is wrong with the default, without the field's name.
+    pub(super) fn check(&mut self, of: TypeId, value: &'a Value) -> Result<(), String> {
+        let Err(mismatch) = self.fits(of, value) else { return Ok(()) };
+        if self.steps_left == 0 {
+            return Err(format!("the defaults take more than {STEPS_MAX} steps to check"));
+        }
+        let label = self.schema.label(mismatch.of);
+        let why = match (&self.schema.type_of(mismatch.of).kind, mismatch.missing_field) {
+            (_, Some(field)) => format!("lacks field `{field}` of {label}, which has no default"),
+            (Kind::Enum { .. }, _) => format!("is not a symbol of {label}"),
+            (Kind::Union(_), _) => {
+                format!("fits no branch of the union {label}; give a value of one of the branches")
             }
-            no(format!("is not a symbol of {}", schema.label(of)))
-        }
-        Kind::Array(items) => {
-            let Some(listed) = value.as_array() else { return of_type(false) };
-            listed.iter().try_for_each(|item| check(schema, *items, item))
-        }
-        Kind::Map(values) => {
-            let Some(entries) = value.as_object() else { return of_type(false) };
-            entries.values().try_for_each(|item| check(schema, *values, item))
-        }
-        Kind::Union(branches) => {
-            if branches.iter().any(|branch| check(schema, *branch, value).is_ok()) {
-                return Ok(());
+            _ => format!("is not a value of type {label}"),
+        };
+        let fields = mismatch.fields.iter().rev();
+        let within: String = fields.map(|field| format!("(in field `{field}` of it) ")).collect();
+        Err(format!("{within}default `{}` {why}", excerpt(&mismatch.value.to_string())))
+    }
+
+    fn fits(&mut self, of: TypeId, value: &'a Value) -> Result<(), Mismatch<'a>> {
+        let mismatch = |missing_field| Mismatch { of, value, missing_field, fields: Vec::new() };
+        let kind = &self.schema.type_of(of).kind;
+        let steps = match kind {
+            Kind::Union(branches) => branches.len(),
+            Kind::Record { fields, .. } => fields.len(),
+            Kind::Enum { symbols, .. } => symbols.len() / 16,
+            _ => value.as_str().map_or(0, str::len) / 16,
+        };
+        self.steps_left = self.steps_left.saturating_sub(1 + steps as u64);
+        let fits = match (kind, value) {
+            _ if self.steps_left == 0 => false,
+            (Kind::Null, Value::Null)
+            | (Kind::Boolean, Value::Bool(_))
+            | (Kind::Float | Kind::Double, Value::Number(_))
+            | (Kind::String, Value::String(_)) => true,
+            (Kind::Int, Value::Number(_)) => {
+                whole_numbers(value).as_i64().is_some_and(|number| i32::try_from(number).is_ok())
             }
-            no(format!(
-                "fits no branch of the union {}; give a value of one of the branches",
-                schema.label(of)
-            ))
-        }
-        Kind::Record { fields, .. } => {
-            let Some(entries) = value.as_object() else { return of_type(false) };
-            for field in fields {
-                match entries.get(&field.name) {
-                    Some(inner) => check(schema, field.of, inner)
-                        .map_err(|why| format!("(in field `{}` of it) {why}", field.name))?,
-                    None if field.default.is_some() => {}
-                    None => {
-                        return no(format!(
-                            "lacks field `{}` of {}, which has no default",
-                            field.name,
-                            schema.label(of)
-                        ));
-                    }
-                }
+            (Kind::Long, Value::Number(_)) => whole_numbers(value).is_i64(),
+            // Java writes the special numbers as strings, and readers know them.
+            (Kind::Float | Kind::Double, Value::String(text)) => {
+                matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity" | "INF" | "-INF")
             }
-            Ok(())
-        }
+            (Kind::Bytes, Value::String(text)) => is_bytes(text),
+            (Kind::Fixed { size, .. }, Value::String(text)) => {
+                is_bytes(text) && text.chars().count() == *size
+            }
+            (Kind::Enum { symbols, .. }, Value::String(symbol)) => symbols.contains(symbol),
+            (Kind::Array(items), Value::Array(listed)) => {
+                return listed.iter().try_for_each(|item| self.fits(*items, item));
+            }
+            (Kind::Map(values), Value::Object(entries)) => {
+                return entries.values().try_for_each(|item| self.fits(*values, item));
+            }
+            (Kind::Union(branches), _) => {
+                branches.iter().any(|branch| self.fits(*branch, value).is_ok())
+            }
+            (Kind::Record { fields, .. }, Value::Object(entries)) => {
+                return fields.iter().try_for_each(|field| match entries.get(&field.name) {
+                    Some(inner) => self.fits(field.of, inner).map_err(|mut inner| {
+                        inner.fields.push(&field.name);
+                        inner
+                    }),
+                    None if field.default.is_some() => Ok(()),
+                    None => Err(mismatch(Some(&field.name))),
+                });
+            }
+            _ => false,
+        };
+        if fits { Ok(()) } else { Err(mismatch(None)) }
     }
 }
 
 /// Bytes are written as the characters U+0000 to U+00FF.
 fn is_bytes(text: &str) -> bool {
     text.chars().all(|char| u32::from(char) <= 0xFF)
-}
-
-fn shorten(value: &Value) -> String {
-    let text = value.to_string();
-    if text.chars().count() <= 60 {
-        return text;
-    }
-    text.chars().take(60).chain(['…']).collect()
 }

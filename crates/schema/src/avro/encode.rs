@@ -4,30 +4,49 @@
 //! in the specification; a value of a union may stand by itself, and is then of the first branch that
 //! takes it, or name its branch as the specification has it: `{"string": "x"}`. Law: what is written
 //! is a datum that [`AvroSchema::validate`] accepts.
+//!
+//! Some values can be converted: a date for an int, `1.0` for a long, a JSON number for a decimal. A
+//! value is converted only if it does not fit as it is, so `1.0` in `["long", "double"]` is a double.
 
-use super::{AvroSchema, Kind, TypeId};
-use crate::error::PayloadFault;
+use super::logical::parse_uuid;
+use super::{AvroJson, AvroSchema, Kind, Logical, TypeId};
+use crate::error::{PayloadFault, excerpt};
+use crate::json::text::whole_numbers;
 use crate::limits::PayloadLimits;
 use serde_json::{Map, Value};
 
 pub(super) fn encode(
     schema: &AvroSchema,
     value: &Value,
+    form: AvroJson,
     limits: &PayloadLimits,
 ) -> Result<Vec<u8>, PayloadFault> {
-    let mut writer = Writer {
-        schema,
-        out: Vec::new(),
-        work_left: limits.work_max,
-        depth_left: limits.depth_max,
+    let write = |converts| {
+        let mut writer = Writer {
+            schema,
+            form,
+            converts,
+            is_probing: false,
+            out: Vec::new(),
+            len_max: limits.unpacked_len_max,
+            work_left: limits.work_max,
+            depth_left: limits.depth_max,
+        };
+        writer.datum(schema.root, value).map(|()| writer.out)
     };
-    writer.datum(schema.root, value)?;
-    Ok(writer.out)
+    write(false).or_else(|_| write(true))
 }
 
 struct Writer<'a> {
     schema: &'a AvroSchema,
+    form: AvroJson,
+    /// Whether values are converted.
+    converts: bool,
+    /// The branches of a union are being tried, so the text of a fault is not needed.
+    is_probing: bool,
     out: Vec<u8>,
+    /// Defaults can make the datum much longer than the value.
+    len_max: usize,
     /// Trying the branches of nested unions multiplies, so it is counted.
     work_left: u64,
     depth_left: u32,
@@ -37,22 +56,26 @@ type Written = Result<(), PayloadFault>;
 
 impl Writer<'_> {
     fn datum(&mut self, of: TypeId, value: &Value) -> Written {
-        self.work_left = self.work_left.checked_sub(1).ok_or_else(|| {
+        let work_left = self.work_left.checked_sub(1).filter(|_| self.out.len() <= self.len_max);
+        self.work_left = work_left.ok_or_else(|| {
             PayloadFault::new("", "takes more work to encode than the limit allows")
         })?;
-        let schema = self.schema;
-        let wrong = || {
-            let shown: String = value.to_string().chars().take(60).collect();
-            PayloadFault::new("", format!("`{shown}` is not a value of type {}", schema.label(of)))
+        let (schema, is_probing) = (self.schema, self.is_probing);
+        let logical = schema.type_of(of).logical.filter(|_| self.form == AvroJson::Natural);
+        let wrong = || match logical {
+            _ if is_probing => PayloadFault::new("", ""),
+            Some(logical) => refuse(value, &format!("is not {logical}")),
+            None => refuse(value, &format!("is not a value of type {}", schema.label(of))),
         };
         match &schema.type_of(of).kind {
             Kind::Null => value.is_null().then_some(()).ok_or_else(wrong)?,
             Kind::Boolean => self.out.push(u8::from(value.as_bool().ok_or_else(wrong)?)),
             Kind::Int => {
-                let number = value.as_i64().filter(|number| i32::try_from(*number).is_ok());
+                let number =
+                    self.integer(value, logical).filter(|number| i32::try_from(*number).is_ok());
                 self.long(number.ok_or_else(wrong)?);
             }
-            Kind::Long => self.long(value.as_i64().ok_or_else(wrong)?),
+            Kind::Long => self.long(self.integer(value, logical).ok_or_else(wrong)?),
             Kind::Float => {
                 let number = float(value).ok_or_else(wrong)?;
                 #[expect(clippy::cast_possible_truncation, reason = "a float has the nearest")]
@@ -60,12 +83,16 @@ impl Writer<'_> {
             }
             Kind::Double => self.out.extend(float(value).ok_or_else(wrong)?.to_le_bytes()),
             Kind::Bytes => {
-                let bytes = value.as_str().and_then(latin).ok_or_else(wrong)?;
+                let bytes = self.binary(value, logical, None)?.ok_or_else(wrong)?;
                 self.bytes(&bytes);
             }
-            Kind::String => self.bytes(value.as_str().ok_or_else(wrong)?.as_bytes()),
+            Kind::String => {
+                let text =
+                    value.as_str().filter(|text| logical.is_none() || parse_uuid(text).is_some());
+                self.bytes(text.ok_or_else(wrong)?.as_bytes());
+            }
             Kind::Fixed { size, .. } => {
-                let bytes = value.as_str().and_then(latin).filter(|bytes| bytes.len() == *size);
+                let bytes = self.binary(value, logical, Some(*size))?;
                 self.out.extend(bytes.ok_or_else(wrong)?);
             }
             Kind::Enum { symbols, .. } => {
@@ -73,12 +100,56 @@ impl Writer<'_> {
                 let at = symbols.iter().position(|known| known == symbol).ok_or_else(wrong)?;
                 self.len(at);
             }
-            Kind::Union(branches) => self.union(branches, value).ok_or_else(wrong)?,
+            Kind::Union(branches) => {
+                self.is_probing = true;
+                let taken = self.union(branches, value);
+                self.is_probing = is_probing;
+                taken
+                    .ok_or_else(|| self.fault_of_optional(branches, value).unwrap_or_else(wrong))?;
+            }
             Kind::Array(items) => self.array(*items, value.as_array().ok_or_else(wrong)?)?,
             Kind::Map(values) => self.map(*values, value.as_object().ok_or_else(wrong)?)?,
             Kind::Record { .. } => self.record(of, value.as_object().ok_or_else(wrong)?)?,
         }
         Ok(())
+    }
+
+    fn integer(&self, value: &Value, logical: Option<Logical>) -> Option<i64> {
+        match value {
+            _ if value.is_i64() || !self.converts => value.as_i64(),
+            Value::String(text) => logical?.parse_number(text),
+            Value::Number(_) => whole_numbers(value).as_i64(),
+            _ => None,
+        }
+    }
+
+    /// Returns the content of a bytes, or of a fixed of `size`; `None` if `value` is not one.
+    fn binary(
+        &self,
+        value: &Value,
+        logical: Option<Logical>,
+        size: Option<usize>,
+    ) -> Result<Option<Vec<u8>>, PayloadFault> {
+        let text = value.as_str();
+        let raw = text.and_then(latin).filter(|bytes| size.is_none_or(|size| bytes.len() == size));
+        let Some(logical) = logical else { return Ok(raw) };
+        // Text that would pass as raw bytes is read in its natural form from the start.
+        if raw.is_none() && !self.converts {
+            return Ok(None);
+        }
+        let natural = logical.parse_bytes(value, size).map_err(|why| refuse(value, &why))?;
+        Ok(natural.or(raw.filter(|bytes| logical.is_underlying(text.unwrap_or_default(), bytes))))
+    }
+
+    /// Returns why `value` does not fit the one branch of a union that is not null.
+    fn fault_of_optional(&mut self, branches: &[TypeId], value: &Value) -> Option<PayloadFault> {
+        let schema = self.schema;
+        let mut others =
+            branches.iter().filter(|of| !matches!(schema.type_of(**of).kind, Kind::Null));
+        match (others.next(), others.next()) {
+            (Some(only), None) if !self.is_probing => self.deeper(*only, value).err(),
+            _ => None,
+        }
     }
 
     fn deeper(&mut self, of: TypeId, value: &Value) -> Written {
@@ -102,7 +173,16 @@ impl Writer<'_> {
                 return Some(());
             }
         }
-        (0..branches.len()).find(|at| self.branch(*at, branches[*at], value)).map(|_| ())
+        let first = |writer: &mut Self| {
+            (0..branches.len()).find(|at| writer.branch(*at, branches[*at], value)).map(drop)
+        };
+        if self.converts && (value.is_number() || value.is_string()) {
+            self.converts = false;
+            let taken = first(self);
+            self.converts = true;
+            return taken.or_else(|| first(self));
+        }
+        first(self)
     }
 
     /// Whether the branch took the value; if not, nothing is written.
@@ -144,15 +224,22 @@ impl Writer<'_> {
         let under = |field: &str, fault: PayloadFault| fault.under(field).under(".");
         let strange = entries.keys().find(|key| fields.iter().all(|field| field.name != **key));
         if let Some(strange) = strange {
-            let why = format!("record {} has no field `{strange}`", name.full);
+            let why = format!("record {} has no field `{}`", name.full, excerpt(strange));
             return Err(PayloadFault::new("", why));
         }
         for field in fields {
-            let value = entries.get(&field.name).or(field.default.as_ref());
-            let value = value.ok_or_else(|| {
-                under(&field.name, PayloadFault::new("", "is missing and has no default"))
-            })?;
-            self.deeper(field.of, value).map_err(|fault| under(&field.name, fault))?;
+            let written = match (entries.get(&field.name), &field.default) {
+                (Some(value), _) => self.deeper(field.of, value),
+                (None, Some(default)) => {
+                    // A default is written in the schema as its underlying type.
+                    let form = std::mem::replace(&mut self.form, AvroJson::Underlying);
+                    let written = self.deeper(field.of, default);
+                    self.form = form;
+                    written
+                }
+                (None, None) => Err(PayloadFault::new("", "is missing and has no default")),
+            };
+            written.map_err(|fault| under(&field.name, fault))?;
         }
         Ok(())
     }
@@ -166,22 +253,28 @@ impl Writer<'_> {
         self.long(i64::try_from(len).expect("nothing in memory is longer"));
     }
 
-    /// Zigzag, seven bits to a byte, the lowest first.
     fn long(&mut self, number: i64) {
-        let mut rest = (number.cast_unsigned() << 1) ^ (number >> 63).cast_unsigned();
-        while rest > 0x7F {
-            #[expect(clippy::cast_possible_truncation, reason = "the lowest seven bits")]
-            self.out.push((rest as u8 & 0x7F) | 0x80);
-            rest >>= 7;
-        }
-        #[expect(clippy::cast_possible_truncation, reason = "at most seven bits are left")]
-        self.out.push(rest as u8);
+        write_long(&mut self.out, number);
     }
+}
+
+/// Appends a number in zigzag encoding: seven bits to a byte, the lowest first.
+pub(super) fn write_long(out: &mut Vec<u8>, number: i64) {
+    let mut rest = (number.cast_unsigned() << 1) ^ (number >> 63).cast_unsigned();
+    while rest > 0x7F {
+        out.push(rest.to_le_bytes()[0] | 0x80);
+        rest >>= 7;
+    }
+    out.push(rest.to_le_bytes()[0]);
+}
+
+fn refuse(value: &Value, why: &str) -> PayloadFault {
+    PayloadFault::new("", format!("`{}` {why}", excerpt(&value.to_string())))
 }
 
 impl AvroSchema {
     /// What the specification's JSON calls a branch of a union.
-    fn branch_name(&self, of: TypeId) -> &str {
+    pub(super) fn branch_name(&self, of: TypeId) -> &str {
         match &self.type_of(of).kind {
             Kind::Null => "null",
             Kind::Boolean => "boolean",

@@ -12,13 +12,17 @@ mod datum;
 mod decode;
 mod default;
 mod encode;
+mod logical;
 mod parse;
 mod resolve;
 
+pub use logical::AvroJson;
+
 use crate::error::{PayloadFault, SchemaError};
-use crate::limits::PayloadLimits;
+use crate::limits::{Origin, PayloadLimits};
 use crate::references::References;
 use crate::verdict::Findings;
+use logical::Logical;
 
 /// Index into [`AvroSchema::types`].
 pub(crate) type TypeId = usize;
@@ -30,11 +34,14 @@ pub(crate) struct AvroSchema {
     canonical: String,
 }
 
-/// One type, with what resolution has to know of its logical type.
+/// One type, with its logical type.
 #[derive(Debug, Clone)]
 struct Type {
     kind: Kind,
+    /// Precision and scale as declared, for resolution.
     decimal: Option<Decimal>,
+    /// The logical type, if its values have a natural form.
+    logical: Option<Logical>,
 }
 
 #[derive(Debug, Clone)]
@@ -90,8 +97,9 @@ impl AvroSchema {
     pub(crate) fn parse(
         definition: &[u8],
         references: &dyn References,
+        origin: Origin,
     ) -> Result<AvroSchema, SchemaError> {
-        parse::parse(definition, references)
+        parse::parse(definition, references, origin)
     }
 
     /// Full names, sorted keys, no documentation.
@@ -122,18 +130,24 @@ impl AvroSchema {
     pub(crate) fn encode(
         &self,
         value: &serde_json::Value,
+        form: AvroJson,
         limits: &PayloadLimits,
     ) -> Result<Vec<u8>, PayloadFault> {
-        encode::encode(self, value, limits)
+        encode::encode(self, value, form, limits)
     }
 
     /// One datum as a JSON value.
     pub(crate) fn decode(
         &self,
         payload: &[u8],
+        form: AvroJson,
         limits: &PayloadLimits,
     ) -> Result<serde_json::Value, PayloadFault> {
-        decode::decode(self, payload, limits)
+        decode::decode(self, payload, form, limits)
+    }
+
+    pub(crate) fn has_logical_types(&self) -> bool {
+        self.types.iter().any(|of| of.logical.is_some())
     }
 
     fn type_of(&self, id: TypeId) -> &Type {

@@ -3,10 +3,12 @@
 //!
 //! Law: what comes out has no dangling name, no union in a union, no default that does not fit.
 
-use super::{AvroSchema, Decimal, Field, Kind, Name, Type, TypeId, default};
+use super::{AvroSchema, Decimal, Field, Kind, Logical, Name, Type, TypeId, default};
 use crate::error::SchemaError;
 use crate::json::text;
-use crate::limits::{DEFINITION_NESTING_MAX, NODES_MAX, REFERENCES_LEN_MAX, REFERENCES_MAX};
+use crate::limits::{
+    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, Origin, REFERENCES_LEN_MAX, REFERENCES_MAX,
+};
 use crate::references::References;
 use danube_core::schema::SchemaType;
 use serde_json::{Map, Value, json};
@@ -15,10 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) fn parse(
     definition: &[u8],
     references: &dyn References,
+    origin: Origin,
 ) -> Result<AvroSchema, SchemaError> {
     let value = read_text(definition)?;
     let mut parser = Parser {
         references,
+        origin,
+        names_len: 0,
         types: Vec::new(),
         named: BTreeMap::new(),
         defaults: Vec::new(),
@@ -28,8 +33,12 @@ pub(super) fn parse(
     };
     let (root, canonical) = parser.any(&value, "", "")?;
     let schema = AvroSchema { types: parser.types, root, canonical: text::sorted(&canonical) };
-    for (path, of, value) in parser.defaults {
-        default::check(&schema, of, &value).map_err(|why| invalid(&path, why))?;
+    // The defaults of a stored definition were checked when it was registered.
+    if origin == Origin::New {
+        let mut defaults = default::Defaults::new(&schema);
+        for (path, of, value) in &parser.defaults {
+            defaults.check(*of, value).map_err(|why| invalid(path, why))?;
+        }
     }
     Ok(schema)
 }
@@ -65,6 +74,9 @@ fn primitive(word: &str) -> Option<Kind> {
 
 struct Parser<'a> {
     references: &'a dyn References,
+    origin: Origin,
+    /// Bytes of the namespaces and paths that have been repeated so far.
+    names_len: usize,
     types: Vec<Type>,
     named: BTreeMap<String, TypeId>,
     /// Checked when every type is known: field path, type, value.
@@ -79,6 +91,7 @@ type Parsed = Result<(TypeId, Value), SchemaError>;
 
 impl Parser<'_> {
     fn any(&mut self, value: &Value, namespace: &str, path: &str) -> Parsed {
+        self.count_names(namespace.len() + path.len())?;
         self.depth += 1;
         if self.depth > DEFINITION_NESTING_MAX {
             return Err(SchemaError::TooLarge {
@@ -101,6 +114,26 @@ impl Parser<'_> {
         parsed
     }
 
+    fn count_names(&mut self, len: usize) -> Result<(), SchemaError> {
+        self.names_len = self.names_len.saturating_add(len);
+        let what = "the length of its full names and field paths in bytes";
+        self.origin.limit(SchemaType::Avro, what, self.names_len, NAMES_LEN_MAX)
+    }
+
+    /// Records the logical type that `object` declares for a primitive or a fixed.
+    fn annotate(
+        &mut self,
+        id: TypeId,
+        object: &Map<String, Value>,
+        path: &str,
+    ) -> Result<(), SchemaError> {
+        let of = &mut self.types[id];
+        of.decimal = decimal(object, path)?;
+        let name = object.get("logicalType").and_then(Value::as_str);
+        of.logical = name.and_then(|name| Logical::of(name, &of.kind, of.decimal));
+        Ok(())
+    }
+
     fn push(&mut self, kind: Kind) -> Result<TypeId, SchemaError> {
         if self.types.len() >= NODES_MAX {
             return Err(SchemaError::TooLarge {
@@ -110,7 +143,7 @@ impl Parser<'_> {
                 max: NODES_MAX,
             });
         }
-        self.types.push(Type { kind, decimal: None });
+        self.types.push(Type { kind, decimal: None, logical: None });
         Ok(self.types.len() - 1)
     }
 
@@ -212,7 +245,7 @@ impl Parser<'_> {
                 let (id, form) = self.by_name(word, namespace, path)?;
                 let mut kept = properties(object, &["type"]);
                 if primitive(word).is_some() {
-                    self.types[id].decimal = decimal(object, path)?;
+                    self.annotate(id, object, path)?;
                 }
                 if kept.is_empty() {
                     return Ok((id, form));
@@ -265,6 +298,7 @@ impl Parser<'_> {
         let space = full.rsplit_once('.').map_or("", |(space, _)| space).to_owned();
         let mut aliases = Vec::new();
         for alias in strings(object, "aliases", path)? {
+            self.count_names(space.len())?;
             let alias = qualify(&alias, &space);
             check_name(&alias, path, true)?;
             aliases.push(alias);
@@ -368,8 +402,7 @@ impl Parser<'_> {
 
     fn fixed(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> Parsed {
         let (id, name, _) = self.declare(object, namespace, path)?;
-        let size =
-            object.get("size").and_then(Value::as_u64).and_then(|size| usize::try_from(size).ok());
+        let size = object.get("size").and_then(whole).and_then(|size| usize::try_from(size).ok());
         let Some(size) = size.filter(|size| *size <= i32::MAX as usize) else {
             return Err(invalid(
                 path,
@@ -377,7 +410,8 @@ impl Parser<'_> {
             ));
         };
         let canonical = named_properties(object, &name, &[]);
-        self.types[id] = Type { kind: Kind::Fixed { name, size }, decimal: decimal(object, path)? };
+        self.types[id].kind = Kind::Fixed { name, size };
+        self.annotate(id, object, path)?;
         Ok((id, Value::Object(canonical)))
     }
 }
@@ -387,8 +421,8 @@ fn decimal(object: &Map<String, Value>, path: &str) -> Result<Option<Decimal>, S
     if object.get("logicalType").and_then(Value::as_str) != Some("decimal") {
         return Ok(None);
     }
-    let precision = object.get("precision").and_then(Value::as_u64);
-    let scale = object.get("scale").map_or(Some(0), Value::as_u64);
+    let precision = object.get("precision").and_then(whole);
+    let scale = object.get("scale").map_or(Some(0), whole);
     match (precision, scale) {
         (Some(precision), Some(scale)) if precision > 0 && scale <= precision => {
             Ok(Some(Decimal { precision, scale }))
@@ -398,6 +432,11 @@ fn decimal(object: &Map<String, Value>, path: &str) -> Result<Option<Decimal>, S
             "a decimal needs a `precision` above 0 and a `scale` from 0 to the precision",
         )),
     }
+}
+
+/// Reads `8` or `8.0`.
+fn whole(value: &Value) -> Option<u64> {
+    text::whole_numbers(value).as_u64()
 }
 
 fn qualify(name: &str, namespace: &str) -> String {

@@ -6,11 +6,20 @@
 
 use super::{AvroSchema, Field, Kind, Name, TypeId, simple};
 use crate::verdict::Findings;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Most steps of one comparison: pairs of types, fields, symbols, and bytes of paths.
+const STEPS_MAX: usize = 2_000_000;
+/// Deepest nesting that is followed; named types can form a chain of any length.
+const DEPTH_MAX: usize = 200;
 
 pub(super) fn resolve(reader: &AvroSchema, writer: &AvroSchema, findings: &mut Findings<'_>) {
-    let mut walk = Walk { reader, writer, findings, seen: BTreeSet::new() };
+    let mut walk = Walk { reader, writer, findings, seen: BTreeSet::new(), steps: 0, depth: 0 };
     walk.pair(reader.root, writer.root, "");
+    if walk.steps > STEPS_MAX {
+        let why = "the schemas are too large or nest too deeply to compare";
+        findings.reader_writer("the top", "undecided", "", "", why, None);
+    }
 }
 
 struct Walk<'a, 'f> {
@@ -18,6 +27,8 @@ struct Walk<'a, 'f> {
     writer: &'a AvroSchema,
     findings: &'a mut Findings<'f>,
     seen: BTreeSet<(TypeId, TypeId)>,
+    steps: usize,
+    depth: usize,
 }
 
 /// How well a writer's type fits a reader's, before looking inside.
@@ -29,14 +40,31 @@ enum Fit {
 }
 
 impl<'a> Walk<'a, '_> {
+    /// Returns whether the comparison is still within its limits.
+    fn spend(&mut self, steps: usize, path: &str) -> bool {
+        self.steps = self.steps.saturating_add(steps + path.len() / 256);
+        self.steps <= STEPS_MAX
+    }
+
     fn pair(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
-        if !self.seen.insert((reader_id, writer_id)) {
-            return;
+        if self.depth == DEPTH_MAX {
+            self.steps = usize::MAX;
         }
+        if self.spend(1, path) && self.seen.insert((reader_id, writer_id)) {
+            self.depth += 1;
+            self.new_pair(reader_id, writer_id, path);
+            self.depth -= 1;
+        }
+    }
+
+    fn new_pair(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let (readers, writers) = (self.reader, self.writer);
         match (&readers.type_of(reader_id).kind, &writers.type_of(writer_id).kind) {
             (_, Kind::Union(branches)) => {
                 for branch in branches {
+                    if !self.spend(1, path) {
+                        return;
+                    }
                     let path = format!("{path}<{}>", writers.short_label(*branch));
                     if let Kind::Union(_) = readers.type_of(reader_id).kind {
                         self.union_of_reader(reader_id, *branch, &path);
@@ -58,6 +86,15 @@ impl<'a> Walk<'a, '_> {
     /// The best branch by name and kind is chosen, then looked into.
     fn union_of_reader(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let Kind::Union(branches) = &self.reader.type_of(reader_id).kind else { return };
+        let aliases = |of: &TypeId| match &self.reader.type_of(*of).kind {
+            Kind::Record { name, .. } | Kind::Enum { name, .. } | Kind::Fixed { name, .. } => {
+                name.aliases.len()
+            }
+            _ => 0,
+        };
+        if !self.spend(branches.len() + branches.iter().map(aliases).sum::<usize>(), path) {
+            return;
+        }
         let mut best: Option<(Fit, TypeId)> = None;
         for branch in branches {
             if let Some(found) = fit(self.reader, *branch, self.writer, writer_id)
@@ -90,6 +127,14 @@ impl<'a> Walk<'a, '_> {
     fn inside(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let (readers, writers) = (self.reader, self.writer);
         let (reader, writer) = (readers.type_of(reader_id), writers.type_of(writer_id));
+        let members = |kind: &Kind| match kind {
+            Kind::Record { fields, .. } => fields.iter().map(|field| 1 + field.aliases.len()).sum(),
+            Kind::Enum { symbols, .. } => symbols.len(),
+            _ => 0,
+        };
+        if !self.spend(members(&reader.kind) + members(&writer.kind), path) {
+            return;
+        }
         if let (Some(ours), Some(theirs)) = (reader.decimal, writer.decimal)
             && ours != theirs
         {
@@ -139,15 +184,15 @@ impl<'a> Walk<'a, '_> {
 
     fn fields(&mut self, name: &Name, ours: &[Field], theirs: &[Field], path: &str) {
         let here = if path.is_empty() { name.simple() } else { path };
+        let by_name: BTreeMap<&String, &Field> =
+            theirs.iter().map(|field| (&field.name, field)).collect();
         for field in ours {
+            if !self.spend(0, here) {
+                return;
+            }
             let path = format!("{here}.{}", field.name);
-            let by_name = theirs.iter().find(|their| their.name == field.name);
-            let written = by_name.or_else(|| {
-                field
-                    .aliases
-                    .iter()
-                    .find_map(|alias| theirs.iter().find(|their| their.name == *alias))
-            });
+            let written =
+                [&field.name].into_iter().chain(&field.aliases).find_map(|name| by_name.get(name));
             match written {
                 Some(written) => self.pair(field.of, written.of, &path),
                 None if field.default.is_some() => {}

@@ -9,8 +9,11 @@ use serde_json::{Map, Value};
 const DOCUMENTATION: [&str; 4] = ["title", "description", "$comment", "examples"];
 
 /// Keywords whose value maps names to schemas, so that its keys are not keywords.
-const NAME_MAPS: [&str; 6] =
+pub(super) const NAME_MAPS: [&str; 6] =
     ["properties", "patternProperties", "$defs", "definitions", "dependentSchemas", "dependencies"];
+
+/// Keywords whose value is data, even where it looks like a schema.
+pub(super) const DATA: [&str; 4] = ["enum", "const", "default", "examples"];
 
 pub(crate) fn canonical(root: &Value, documents: &Documents) -> String {
     let mut form = sorted(&strip(root));

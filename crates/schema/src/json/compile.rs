@@ -4,22 +4,19 @@
 //! Law: what the draft at hand does not know is ignored, as a validator of that draft does; what it
 //! knows and the algebra does not becomes [`Form::Opaque`], never nothing.
 
+mod unevaluated;
+
+use super::cycles::{Components, Edges, location_key};
 use super::documents::{Documents, Draft, Place, escape};
-use super::node::{Form, Node, NodeBody, Pattern, Props, TypeSet, all, any, node, not, truth};
+use super::node::{Form, Node, NodeBody, Props, TypeSet, all, any, node, not, truth};
+use super::pattern::Patterns;
 use super::ratio::Ratio;
 use super::text::whole_numbers;
 use crate::error::SchemaError;
-use crate::fingerprint::short;
-use crate::limits::NODES_MAX;
+use crate::limits::{NODES_MAX, Origin};
 use danube_core::schema::SchemaType;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Largest compiled pattern, in bytes.
-pub(crate) const PATTERN_LEN_MAX: usize = 1 << 20;
-
-/// Most patterns in one definition; each may be as large as the bound above.
-const PATTERNS_MAX: usize = 256;
 
 pub(crate) struct Compiled {
     pub(crate) root: Node,
@@ -30,33 +27,84 @@ pub(crate) struct Compiled {
 const DEPTH_MAX: usize = 200;
 
 /// `salt` stands for the whole definition: what only means something within it is named by it.
-pub(crate) fn compile(documents: &Documents, salt: u128) -> Result<Compiled, SchemaError> {
+pub(crate) fn compile(
+    documents: &Documents,
+    salt: u128,
+    origin: Origin,
+    patterns: &mut Patterns,
+) -> Result<Compiled, SchemaError> {
+    match compile_by(Rules::Current, documents, salt, origin, patterns) {
+        Err(_) if origin == Origin::Stored => {
+            compile_by(Rules::FirstRelease, documents, salt, origin, patterns)
+        }
+        compiled => compiled,
+    }
+}
+
+/// Which keywords are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rules {
+    Current,
+    /// Every document follows the draft of the first, and `dependencies` ends with draft-07. A stored
+    /// definition may have errors in the keywords that this leaves out.
+    FirstRelease,
+}
+
+fn compile_by(
+    rules: Rules,
+    documents: &Documents,
+    salt: u128,
+    origin: Origin,
+    patterns: &mut Patterns,
+) -> Result<Compiled, SchemaError> {
     let mut compiler = Compiler {
         documents,
+        rules,
+        origin,
         salt,
+        patterns,
         depth: 0,
-        draft: documents.draft(),
         done: BTreeMap::new(),
+        finished: Vec::new(),
         open: Vec::new(),
         in_place_from: 0,
-        targets: BTreeMap::new(),
+        edges: Edges::new(),
         recursive: BTreeSet::new(),
-        patterns: BTreeMap::new(),
+        keys: BTreeMap::new(),
+        conditions: BTreeMap::new(),
         nodes: 0,
+        evaluation_steps: 0,
+        expansions: BTreeMap::new(),
+        expanded: 0,
     };
-    let root = compiler.reference(&documents.root(), &documents.root())?;
-    let targets = compiler.targets;
-    let mut colours = BTreeMap::new();
-    if ends_in_itself(&root, &targets, &mut colours)
-        || targets.values().any(|target| ends_in_itself(target, &targets, &mut colours))
-    {
-        return Err(invalid(&documents.root(), NO_END));
+    let top = documents.root();
+    let root = compiler.reference(&top, &top)?;
+    if compiler.recursive.is_empty() {
+        return Ok(Compiled { root, targets: BTreeMap::new() });
     }
-    Ok(Compiled { root, targets })
+    // The first pass has found the cycles. The second finds their content, the third names them by it.
+    let edges = std::mem::take(&mut compiler.edges);
+    let components = Components::find(&top, &edges);
+    compiler.again(components.location_keys())?;
+    compiler.again(components.content_keys(&compiler.done))?;
+    let Compiler { done, keys, .. } = compiler;
+    let targets: BTreeMap<u128, Node> =
+        keys.iter().map(|(place, key)| (*key, done[place].clone())).collect();
+    let mut colours = BTreeMap::new();
+    if targets.values().any(|target| ends_in_itself(target, &targets, &mut colours)) {
+        return Err(invalid(&top, NO_END));
+    }
+    Ok(Compiled { root: done[&top].clone(), targets })
 }
 
 const NO_END: &str = "a reference leads back to itself without going into the value, so no validation \
                       would end";
+
+const DRAFT_04_BOUND: &str = "`true` and `false` are allowed here in draft-04 only; give a number, or add \
+                              \"$schema\": \"http://json-schema.org/draft-04/schema#\"";
+
+const DRAFT_07_TUPLE: &str = "a list is allowed here up to draft 2019-09; use `prefixItems`, or add \
+                              \"$schema\": \"http://json-schema.org/draft-07/schema#\"";
 
 /// Whether following what looks at the same value comes back to where it was. `true` in `colours`
 /// is a node under way, `false` one that is finished.
@@ -84,19 +132,31 @@ fn ends_in_itself(
 
 struct Compiler<'a> {
     documents: &'a Documents,
+    rules: Rules,
+    origin: Origin,
     salt: u128,
     depth: usize,
-    draft: Draft,
+    patterns: &'a mut Patterns,
     /// Targets of references that are finished.
     done: BTreeMap<Place, Node>,
+    /// The keys of `done`, in the order in which the first pass finished them.
+    finished: Vec<Place>,
     /// Targets being compiled, outermost first.
     open: Vec<Place>,
     /// Where in `open` the current value begins: what is behind it is looked at on the same value.
     in_place_from: usize,
-    targets: BTreeMap<u128, Node>,
+    edges: Edges,
     recursive: BTreeSet<Place>,
-    patterns: BTreeMap<String, Pattern>,
+    /// The key of every target that is part of a cycle; empty in the first pass.
+    keys: BTreeMap<Place, u128>,
+    /// The compiled branches of `anyOf`, `oneOf` and `if`, for `unevaluatedProperties`.
+    conditions: BTreeMap<Place, Node>,
     nodes: usize,
+    /// Steps that all `unevaluatedProperties` have taken to find what their siblings evaluate.
+    evaluation_steps: usize,
+    /// For `count_expansion`: the size of each subschema, and the sum so far.
+    expansions: BTreeMap<Place, usize>,
+    expanded: usize,
 }
 
 type Compiling = Result<Node, SchemaError>;
@@ -110,19 +170,36 @@ fn step(place: &Place, key: &str) -> Place {
 }
 
 impl Compiler<'_> {
+    /// Compiles every target anew, with a reference to a cycle as its key. A target that is not part
+    /// of a cycle is finished before any that refers to it, so nothing recurses.
+    fn again(&mut self, keys: BTreeMap<Place, u128>) -> Result<(), SchemaError> {
+        self.keys = keys;
+        self.conditions.clear();
+        (self.nodes, self.evaluation_steps) = (0, 0);
+        for place in self.finished.clone() {
+            let compiled = self.schema(&place)?;
+            self.done.insert(place, compiled);
+        }
+        Ok(())
+    }
+
     /// The node for the target of a reference.
     fn reference(&mut self, target: &Place, from: &Place) -> Compiling {
+        if let Some(key) = self.keys.get(target) {
+            return Ok(node(Form::Ref(*key)));
+        }
+        if let Some(source) = self.open.last() {
+            self.edges.entry(source.clone()).or_default().push(target.clone());
+        }
         if let Some(done) = self.done.get(target) {
             return Ok(done.clone());
         }
-        let key =
-            short(format!("{:x} {}#{}", self.salt, target.document, target.pointer).as_bytes());
         if let Some(at) = self.open.iter().position(|open| open == target) {
             if at >= self.in_place_from {
                 return Err(invalid(from, NO_END));
             }
             self.recursive.insert(target.clone());
-            return self.count(node(Form::Ref(key)));
+            return self.count(node(Form::Ref(location_key(target))));
         }
         self.open.push(target.clone());
         self.depth += 1;
@@ -130,10 +207,15 @@ impl Compiler<'_> {
         self.depth -= 1;
         self.open.pop();
         self.done.insert(target.clone(), compiled.clone());
-        if self.recursive.contains(target) {
-            self.targets.insert(key, compiled.clone());
-        }
+        self.finished.push(target.clone());
         Ok(compiled)
+    }
+
+    fn draft(&self, place: &Place) -> Draft {
+        match self.rules {
+            Rules::Current => self.documents.draft_at(place),
+            Rules::FirstRelease => self.documents.draft(),
+        }
     }
 
     fn count(&mut self, node: Node) -> Compiling {
@@ -183,7 +265,7 @@ impl Compiler<'_> {
         if let Some(target) = object.get("$ref") {
             let compiled = self.follow(place, "$ref", target)?;
             parts.push(("/$ref".to_owned(), compiled));
-            if self.draft.is_old() {
+            if self.draft(place).is_old() {
                 return self.count(all(parts));
             }
         }
@@ -254,7 +336,7 @@ impl Compiler<'_> {
             let values = values.iter().map(whole_numbers).collect();
             self.literal(parts, "enum", Form::Values(values))?;
         }
-        if let Some(value) = object.get("const") {
+        if let Some(value) = object.get("const").filter(|_| self.draft(place) > Draft::Draft4) {
             self.literal(parts, "const", Form::Values(vec![whole_numbers(value)]))?;
         }
         Ok(())
@@ -268,15 +350,25 @@ impl Compiler<'_> {
     ) -> Result<(), SchemaError> {
         for key in ["minimum", "exclusiveMinimum", "maximum", "exclusiveMaximum", "multipleOf"] {
             let Some(value) = object.get(key) else { continue };
+            let mut exclusive = key.starts_with("exclusive");
+            if self.draft(place) == Draft::Draft4 {
+                // There `exclusiveMinimum` is a switch on `minimum`.
+                if exclusive {
+                    continue;
+                }
+                let switch = if key == "minimum" { "exclusiveMinimum" } else { "exclusiveMaximum" };
+                exclusive = object.get(switch) == Some(&Value::Bool(true));
+            } else if exclusive && value.is_boolean() {
+                return Err(invalid(&step(place, key), DRAFT_04_BOUND));
+            }
             if !value.is_number() {
                 return Err(invalid(&step(place, key), format!("`{value}` is not a number")));
             }
             let Some(at) = Ratio::of_value(value) else {
                 // Too long for exact arithmetic: equal ones are equal, others undecided.
-                self.literal(parts, key, opaque(format!("{key} {value}")))?;
+                self.literal(parts, key, opaque(format!("{key} {value} {exclusive}")))?;
                 continue;
             };
-            let exclusive = key.starts_with("exclusive");
             let form = match key {
                 "minimum" | "exclusiveMinimum" => Form::Min { at, exclusive },
                 "maximum" | "exclusiveMaximum" => Form::Max { at, exclusive },
@@ -292,45 +384,12 @@ impl Compiler<'_> {
             self.literal(parts, "maxLength", Form::MaxLength(len))?;
         }
         if let Some(text) = object.get("pattern").and_then(Value::as_str) {
-            let pattern = self.pattern(text, &step(place, "pattern"))?;
+            let pattern = self.patterns.get(text, &step(place, "pattern").pointer)?;
             if !matches!(text, "" | "^" | ".*" | "^.*") {
                 self.literal(parts, "pattern", Form::Pattern(pattern))?;
             }
         }
         Ok(())
-    }
-
-    fn pattern(&mut self, text: &str, place: &Place) -> Result<Pattern, SchemaError> {
-        if let Some(known) = self.patterns.get(text) {
-            return Ok(known.clone());
-        }
-        if self.patterns.len() >= PATTERNS_MAX {
-            return Err(SchemaError::TooLarge {
-                kind: SchemaType::JsonSchema,
-                what: "its number of patterns",
-                got: self.patterns.len() + 1,
-                max: PATTERNS_MAX,
-            });
-        }
-        let rust = jsonschema_regex::to_rust_regex(text).map_err(|()| {
-            invalid(
-                place,
-                format!(
-                    "pattern `{text}` does not parse, or uses look-around or back-references, which are \
-                     refused because matching them can take for ever"
-                ),
-            )
-        })?;
-        let regex = regex::RegexBuilder::new(&rust)
-            .size_limit(PATTERN_LEN_MAX)
-            .dfa_size_limit(PATTERN_LEN_MAX)
-            .build()
-            .map_err(|error| {
-                invalid(place, format!("pattern `{text}` does not compile: {error}"))
-            })?;
-        let pattern = Pattern { text: text.into(), regex, rust: rust.as_ref().into() };
-        self.patterns.insert(text.to_owned(), pattern.clone());
-        Ok(pattern)
     }
 
     fn arrays(
@@ -349,8 +408,8 @@ impl Compiler<'_> {
             self.literal(parts, "uniqueItems", Form::Unique)?;
         }
         let listed_items =
-            self.draft.has_item_lists() && object.get("items").is_some_and(Value::is_array);
-        let (prefix_key, rest_key) = match (self.draft.has_item_lists(), listed_items) {
+            self.draft(place).has_item_lists() && object.get("items").is_some_and(Value::is_array);
+        let (prefix_key, rest_key) = match (self.draft(place).has_item_lists(), listed_items) {
             (false, _) => ("prefixItems", "items"),
             (true, true) => ("items", "additionalItems"),
             (true, false) => ("", "items"),
@@ -362,6 +421,9 @@ impl Compiler<'_> {
             }
         }
         let rest = match object.get(rest_key) {
+            Some(Value::Array(_)) if rest_key == "items" => {
+                return Err(invalid(&step(place, rest_key), DRAFT_07_TUPLE));
+            }
             Some(_) => self.below(&step(place, rest_key))?,
             None => truth(true),
         };
@@ -369,10 +431,10 @@ impl Compiler<'_> {
         if !(prefix.iter().all(says_nothing) && says_nothing(&rest)) {
             self.literal(parts, rest_key, Form::Items { prefix, rest })?;
         }
-        if object.contains_key("contains") {
+        if object.contains_key("contains") && self.draft(place) > Draft::Draft4 {
             let of = self.below(&step(place, "contains"))?;
             let (mut min, mut max) = (1, None);
-            if !self.draft.is_old() {
+            if !self.draft(place).is_old() {
                 min = size(object, "minContains", place)?.unwrap_or(1);
                 max = size(object, "maxContains", place)?;
             }
@@ -410,7 +472,7 @@ impl Compiler<'_> {
         if let Some(Value::Object(properties)) = object.get("patternProperties") {
             for text in properties.keys() {
                 let here = step(&step(place, "patternProperties"), text);
-                let pattern = self.pattern(text, &here)?;
+                let pattern = self.patterns.get_for_names(text, &here.pointer)?;
                 patterns.push((pattern, self.below(&here)?));
             }
         }
@@ -422,7 +484,7 @@ impl Compiler<'_> {
             named.sort_by(|(a, _), (b, _)| a.cmp(b));
             self.literal(parts, "properties", Form::Props(Props { named, patterns, rest }))?;
         }
-        if object.contains_key("propertyNames") {
+        if object.contains_key("propertyNames") && self.draft(place) > Draft::Draft4 {
             let names = self.below(&step(place, "propertyNames"))?;
             self.literal(parts, "propertyNames", Form::Names(names))?;
         }
@@ -435,9 +497,13 @@ impl Compiler<'_> {
         place: &Place,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
-        let keys: &[&str] = match self.draft {
-            Draft::Draft6 | Draft::Draft7 => &["dependencies"],
-            Draft::Draft201909 | Draft::Draft202012 => &["dependentRequired", "dependentSchemas"],
+        // The validator honours `dependencies` in every draft.
+        let keys: &[&str] = match self.draft(place).is_old() {
+            true => &["dependencies"],
+            false if self.rules == Rules::FirstRelease => {
+                &["dependentRequired", "dependentSchemas"]
+            }
+            false => &["dependencies", "dependentRequired", "dependentSchemas"],
         };
         for key in keys {
             let Some(Value::Object(dependencies)) = object.get(*key) else { continue };
@@ -470,7 +536,12 @@ impl Compiler<'_> {
             let Some(Value::Array(listed)) = object.get(key) else { continue };
             let mut nodes = Vec::with_capacity(listed.len());
             for at in 0..listed.len() {
-                nodes.push(self.schema(&step(&step(place, key), &at.to_string()))?);
+                let branch = step(&step(place, key), &at.to_string());
+                let compiled = self.schema(&branch)?;
+                if key != "allOf" && !self.draft(place).is_old() {
+                    self.conditions.insert(branch, compiled.clone());
+                }
+                nodes.push(compiled);
             }
             if key == "allOf" {
                 for (at, node) in nodes.into_iter().enumerate() {
@@ -491,8 +562,9 @@ impl Compiler<'_> {
             let made = self.count(not(inner))?;
             parts.push(("/not".to_owned(), made));
         }
-        if object.contains_key("if") {
+        if object.contains_key("if") && self.draft(place) >= Draft::Draft7 {
             let condition = self.schema(&step(place, "if"))?;
+            self.conditions.insert(step(place, "if"), condition.clone());
             if object.contains_key("then") {
                 let then = self.schema(&step(place, "then"))?;
                 let made = self.count(any(vec![not(condition.clone()), then]))?;
@@ -514,7 +586,7 @@ impl Compiler<'_> {
         place: &Place,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
-        if self.draft.is_old() {
+        if self.draft(place).is_old() {
             return Ok(());
         }
         for (key, plain) in
@@ -523,9 +595,10 @@ impl Compiler<'_> {
             if !object.contains_key(key) {
                 continue;
             }
+            self.count_expansion(place)?;
             let inner = self.below(&step(place, key))?;
             if matches!(inner.form, Form::True)
-                || object.contains_key(plain) && !object.get("items").is_some_and(Value::is_array)
+                || object.get(plain).is_some_and(|all_others| !all_others.is_array())
             {
                 continue;
             }
@@ -558,6 +631,11 @@ impl Compiler<'_> {
                     "properties",
                     Form::Props(Props { named, patterns, rest: inner }),
                 )?;
+                continue;
+            }
+            if key == "unevaluatedProperties" {
+                let form = self.unevaluated_properties(place, parts, inner)?;
+                self.literal(parts, key, form)?;
                 continue;
             }
             // What counts as evaluated depends on the whole schema, so equality does too.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How many places of the schema there are when every reference is written out; `None` when that
-/// has no end.
+/// has no end, or when a pattern backtracks and so has to be run to know its cost.
 pub(crate) fn weight(root: &Node) -> Option<u64> {
     fn of(node: &Node, known: &mut BTreeMap<*const NodeBody, Option<u64>>) -> Option<u64> {
         let at = Arc::as_ptr(node);
@@ -26,7 +26,16 @@ pub(crate) fn weight(root: &Node) -> Option<u64> {
             Form::Any(nodes) | Form::One(nodes) | Form::Opaque { inner: nodes, .. } => {
                 nodes.iter().for_each(add);
             }
-            Form::Not(inner) | Form::Names(inner) | Form::Contains { of: inner, .. } => add(inner),
+            Form::Not(inner)
+            | Form::Names(inner)
+            | Form::Unevaluated { inner, .. }
+            | Form::Contains { of: inner, .. } => add(inner),
+            Form::Pattern(pattern) if pattern.backtracks() => sum = None,
+            Form::Props(props)
+                if props.patterns.iter().any(|(pattern, _)| pattern.backtracks()) =>
+            {
+                sum = None;
+            }
             Form::Items { prefix, rest } => prefix.iter().chain([rest]).for_each(add),
             Form::Props(props) => {
                 props.named.iter().for_each(|(_, inner)| add(inner));
@@ -84,19 +93,22 @@ impl Count<'_> {
                 self.left = self.left.checked_sub(items.len() as u64)?;
                 Some(())
             }
-            (Form::Pattern(_), Value::String(text)) => {
-                self.left = self.left.checked_sub(text.len() as u64 / 16)?;
-                Some(())
+            (Form::Pattern(pattern), Value::String(text)) => {
+                pattern.is_match(text, &mut self.left).map(drop)
             }
             (Form::Props(props), Value::Object(entries)) => {
                 entries.iter().try_for_each(|(name, value)| {
                     self.left = self.left.checked_sub(props.patterns.len() as u64)?;
-                    props.of_name(name).iter().try_for_each(|inner| self.node(inner, value))
+                    let nodes =
+                        props.select(name, |pattern| pattern.is_match(name, &mut self.left))?;
+                    nodes.iter().try_for_each(|inner| self.node(inner, value))
                 })
             }
-            (Form::Names(_), Value::Object(entries)) => {
-                self.left = self.left.checked_sub(entries.len() as u64)?;
-                Some(())
+            (Form::Names(inner), Value::Object(entries)) => {
+                entries.keys().try_for_each(|name| self.node(inner, &Value::String(name.clone())))
+            }
+            (Form::Unevaluated { inner, .. }, Value::Object(entries)) => {
+                entries.values().try_for_each(|value| self.node(inner, value))
             }
             (Form::Opaque { inner, children: true, .. }, Value::Object(entries)) => entries
                 .values()

@@ -3,17 +3,23 @@
 //! Law: what is not in the document or in the registry does not exist; nothing is fetched.
 
 use crate::error::SchemaError;
-use crate::limits::{REFERENCES_LEN_MAX, REFERENCES_MAX};
+use crate::limits::{Origin, REFERENCES_LEN_MAX, REFERENCES_MAX};
 use crate::references::References;
 use danube_core::schema::SchemaType;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
+use super::canonical::{DATA, NAME_MAPS};
 use super::text;
 
+/// Bytes of the JSON pointers and base URIs of all values. A long key is repeated in every pointer
+/// below it.
+const POINTERS_LEN_MAX: usize = 64 << 20;
+
 /// Which rules a document follows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Draft {
+    Draft4,
     Draft6,
     Draft7,
     Draft201909,
@@ -29,6 +35,7 @@ impl Draft {
         let bare =
             bare.strip_prefix("https://").or_else(|| bare.strip_prefix("http://")).unwrap_or(bare);
         Ok(match bare {
+            "json-schema.org/draft-04/schema" => Draft::Draft4,
             "json-schema.org/draft-06/schema" => Draft::Draft6,
             "json-schema.org/draft-07/schema" => Draft::Draft7,
             "json-schema.org/draft/2019-09/schema" => Draft::Draft201909,
@@ -38,7 +45,7 @@ impl Draft {
                     SchemaType::JsonSchema,
                     "#/$schema",
                     format!(
-                        "`{uri}` is not known here; use draft-06, draft-07, 2019-09 or 2020-12"
+                        "`{uri}` is not known here; use draft-04, draft-06, draft-07, 2019-09 or 2020-12"
                     ),
                 ));
             }
@@ -47,6 +54,7 @@ impl Draft {
 
     pub(crate) fn validator(self) -> jsonschema::Draft {
         match self {
+            Draft::Draft4 => jsonschema::Draft::Draft4,
             Draft::Draft6 => jsonschema::Draft::Draft6,
             Draft::Draft7 => jsonschema::Draft::Draft7,
             Draft::Draft201909 => jsonschema::Draft::Draft201909,
@@ -56,7 +64,7 @@ impl Draft {
 
     /// Whether `$ref` silences its neighbours, and other ways of the older drafts.
     pub(crate) fn is_old(self) -> bool {
-        matches!(self, Draft::Draft6 | Draft::Draft7)
+        self <= Draft::Draft7
     }
 
     /// Whether a list under `items` describes a tuple.
@@ -89,7 +97,15 @@ impl Documents {
     pub(crate) fn gather(
         root: &Value,
         references: &dyn References,
+        origin: Origin,
     ) -> Result<Documents, SchemaError> {
+        let mut len = 0_usize;
+        let mut count_pointers = |document: &Value, uri: &str| {
+            len = len.saturating_add(pointers_len(document, uri.len()));
+            let what = "the length of the JSON pointers to its values in bytes";
+            origin.limit(SchemaType::JsonSchema, what, len, POINTERS_LEN_MAX)
+        };
+        count_pointers(root, "")?;
         let mut documents = Documents {
             texts: Vec::new(),
             draft: Draft::of(root)?,
@@ -135,6 +151,7 @@ impl Documents {
                 }
             }
             let value = text::parse(SchemaType::JsonSchema, &bytes)?;
+            count_pointers(&value, &uri)?;
             wanted.extend(documents.enter(uri, value));
         }
         Ok(documents)
@@ -167,7 +184,8 @@ impl Documents {
             Value::Object(object) => {
                 let mut base = base.to_owned();
                 let silenced = self.draft.is_old() && object.contains_key("$ref");
-                if let Some(id) = object.get("$id").and_then(Value::as_str).filter(|_| !silenced) {
+                let id_key = self.id_keyword(&place);
+                if let Some(id) = object.get(id_key).and_then(Value::as_str).filter(|_| !silenced) {
                     if let Some(anchor) = id.strip_prefix('#') {
                         self.anchors.insert((base.clone(), anchor.to_owned()), place.clone());
                     } else {
@@ -198,9 +216,16 @@ impl Documents {
                     }
                 }
                 for (key, inner) in object {
-                    // Data is not schema, whatever it looks like.
-                    if !matches!(key.as_str(), "enum" | "const" | "default" | "examples") {
-                        self.walk(inner, step(&place, key), &base, wanted);
+                    let here = step(&place, key);
+                    match inner {
+                        // A property may have the name of a keyword.
+                        Value::Object(schemas) if NAME_MAPS.contains(&key.as_str()) => {
+                            for (name, schema) in schemas {
+                                self.walk(schema, step(&here, name), &base, wanted);
+                            }
+                        }
+                        _ if DATA.contains(&key.as_str()) => {}
+                        _ => self.walk(inner, here, &base, wanted),
                     }
                 }
             }
@@ -215,6 +240,18 @@ impl Documents {
 
     pub(crate) fn draft(&self) -> Draft {
         self.draft
+    }
+
+    /// Returns the draft that the document of `place` names, or else that of the first document.
+    pub(crate) fn draft_at(&self, place: &Place) -> Draft {
+        let document = &self.texts[place.document].1;
+        document.get("$schema").and_then(|_| Draft::of(document).ok()).unwrap_or(self.draft)
+    }
+
+    /// Returns `id` only below a draft-04 definition: identifiers decide under which URI a referenced
+    /// document enters the fingerprint, and stored fingerprints of later drafts must not change.
+    fn id_keyword(&self, place: &Place) -> &'static str {
+        if self.draft.max(self.draft_at(place)) == Draft::Draft4 { "id" } else { "$id" }
     }
 
     pub(crate) fn root(&self) -> Place {
@@ -278,12 +315,28 @@ impl Documents {
     }
 }
 
+fn pointers_len(value: &Value, prefix_len: usize) -> usize {
+    let ids = ["$id", "id"].into_iter().filter_map(|key| value.get(key)?.as_str());
+    let own = prefix_len + ids.map(str::len).sum::<usize>();
+    let below = |step_len: usize, inner| pointers_len(inner, own + 1 + step_len);
+    match value {
+        Value::Object(entries) => entries
+            .iter()
+            .map(|(key, inner)| below(key.len(), inner))
+            .fold(own, usize::saturating_add),
+        Value::Array(items) => {
+            items.iter().map(|item| below(1, item)).fold(own, usize::saturating_add)
+        }
+        _ => own,
+    }
+}
+
 /// One step of a JSON pointer.
 pub(crate) fn escape(step: &str) -> String {
     step.replace('~', "~0").replace('/', "~1")
 }
 
-fn unescape_uri(fragment: &str) -> String {
+pub(super) fn unescape_uri(fragment: &str) -> String {
     let mut bytes = Vec::with_capacity(fragment.len());
     let mut rest = fragment.as_bytes();
     while let [first, tail @ ..] = rest {

@@ -4,6 +4,7 @@
 //! the validator, not this.
 
 use super::node::{Form, Node, Props, TypeSet};
+use super::pattern::{COMPARE_MATCH_STEPS_MAX, Pattern};
 use super::ratio::Ratio;
 use super::text;
 use serde_json::Value;
@@ -45,6 +46,7 @@ impl Eval<'_> {
                 Some(count == 1)
             }
             (Form::Not(inner), _) => self.holds(inner, value).map(|holds| !holds),
+            (Form::Unevaluated { model, .. }, _) => self.holds(model, value),
             (Form::Ref(key), _) => {
                 let target = self.targets.iter().find_map(|table| table.get(key))?.clone();
                 self.holds(&target, value)
@@ -69,7 +71,7 @@ impl Eval<'_> {
             (Form::MaxLength(len), Value::String(text)) => {
                 Some(text.chars().count() as u64 <= *len)
             }
-            (Form::Pattern(pattern), Value::String(text)) => Some(pattern.regex.is_match(text)),
+            (Form::Pattern(pattern), Value::String(text)) => self.matches(pattern, text),
             (Form::MinItems(len), Value::Array(items)) => Some(items.len() as u64 >= *len),
             (Form::MaxItems(len), Value::Array(items)) => Some(items.len() as u64 <= *len),
             (Form::Unique, Value::Array(items)) => {
@@ -94,7 +96,7 @@ impl Eval<'_> {
             (Form::Props(props), Value::Object(entries)) => {
                 let mut unknown = false;
                 for (name, value) in entries {
-                    for node in props.of_name(name) {
+                    for node in props.select(name, |pattern| self.matches(pattern, name))? {
                         match self.holds(&node, value) {
                             Some(true) => {}
                             Some(false) => return Some(false),
@@ -119,6 +121,14 @@ impl Eval<'_> {
         }
     }
 
+    fn matches(&mut self, pattern: &Pattern, text: &str) -> Option<bool> {
+        let allowed = self.work_left.min(COMPARE_MATCH_STEPS_MAX);
+        let mut left = allowed;
+        let found = pattern.is_match(text, &mut left);
+        self.work_left -= allowed - left;
+        found
+    }
+
     fn every<'n>(&mut self, pairs: impl Iterator<Item = (&'n Node, &'n Value)>) -> Option<bool> {
         let mut unknown = false;
         for (node, value) in pairs {
@@ -133,18 +143,27 @@ impl Eval<'_> {
 }
 
 impl Props {
-    /// The schemas that the value of property `name` has to meet.
+    /// Returns the schemas that the value of property `name` has to meet; see
+    /// [`Pattern::matches_name`] for the caller's obligation.
     pub(crate) fn of_name(&self, name: &str) -> Vec<Node> {
+        self.select(name, |pattern| Some(pattern.matches_name(name))).unwrap_or_default()
+    }
+
+    /// As [`Props::of_name`], with a matcher that may give up.
+    pub(crate) fn select(
+        &self,
+        name: &str,
+        mut matches: impl FnMut(&Pattern) -> Option<bool>,
+    ) -> Option<Vec<Node>> {
         let mut nodes: Vec<Node> = self.named(name).cloned().into_iter().collect();
-        nodes.extend(
-            self.patterns
-                .iter()
-                .filter(|(pattern, _)| pattern.regex.is_match(name))
-                .map(|(_, node)| node.clone()),
-        );
+        for (pattern, node) in &self.patterns {
+            if matches(pattern)? {
+                nodes.push(node.clone());
+            }
+        }
         if nodes.is_empty() {
             nodes.push(self.rest.clone());
         }
-        nodes
+        Some(nodes)
     }
 }

@@ -12,34 +12,40 @@
 mod canonical;
 mod compile;
 mod cost;
+mod cycles;
 mod documents;
 mod eval;
 mod explain;
 mod node;
+mod overlap;
+mod pattern;
 mod ratio;
 mod regular;
 mod solve;
 pub(crate) mod text;
+mod validator;
 
 use crate::error::{PayloadFault, SchemaError};
-use crate::limits::PayloadLimits;
+use crate::limits::{Origin, PayloadLimits};
 use crate::references::References;
 use crate::verdict::Findings;
 use danube_core::schema::JsonLevel;
 use danube_core::schema::SchemaType;
+use documents::Draft;
 use node::Node;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// A parsed definition.
 pub(crate) struct JsonSchema {
     definition: Value,
+    draft: Draft,
     canonical: String,
     root: Node,
     /// What recursive references point to, by key.
     targets: BTreeMap<u128, Node>,
-    /// An upper bound of how often the schema looks at one value; `None` when it is recursive.
+    /// An upper bound of how often the schema looks at one value; `None` when it is recursive or
+    /// has a pattern that backtracks.
     weight: Option<u64>,
     validator: jsonschema::Validator,
 }
@@ -48,16 +54,19 @@ impl JsonSchema {
     pub(crate) fn parse(
         definition: &[u8],
         references: &dyn References,
+        origin: Origin,
     ) -> Result<JsonSchema, SchemaError> {
         let value = text::parse(SchemaType::JsonSchema, definition)?;
-        let documents = documents::Documents::gather(&value, references)?;
+        let documents = documents::Documents::gather(&value, references, origin)?;
         let canonical = canonical::canonical(&value, &documents);
         let salt = crate::fingerprint::short(canonical.as_bytes());
-        let compiled = compile::compile(&documents, salt)?;
-        let validator = build_validator(&value, &documents)?;
+        let mut patterns = pattern::Patterns::new(origin);
+        let compiled = compile::compile(&documents, salt, origin, &mut patterns)?;
+        let validator = validator::build(&value, &documents, patterns)?;
         let weight = cost::weight(&compiled.root);
         Ok(JsonSchema {
             definition: value,
+            draft: documents.draft(),
             canonical,
             root: compiled.root,
             targets: compiled.targets,
@@ -73,6 +82,14 @@ impl JsonSchema {
 
     /// Checks that everything valid under `writer` is valid under `self`.
     pub(crate) fn read(&self, writer: &JsonSchema, level: JsonLevel, findings: &mut Findings<'_>) {
+        if self.draft == Draft::Draft4 && writer.draft != Draft::Draft4 {
+            findings.warn(
+                "#/$schema",
+                "draft_04_integer",
+                "a draft-04 reader refuses `1.0` where it expects an integer, and later drafts allow \
+                 it; write integers without a decimal point",
+            );
+        }
         explain::read(self, writer, level, findings);
     }
 
@@ -116,46 +133,5 @@ impl JsonSchema {
     fn accepts(&self, value: &Value) -> bool {
         cost::affordable(self, value, PayloadLimits::default().work_max)
             && self.validator.is_valid(value)
-    }
-}
-
-/// Compiles the validator that payloads meet. Patterns run in linear time; formats are annotations.
-fn build_validator(
-    value: &Value,
-    documents: &documents::Documents,
-) -> Result<jsonschema::Validator, SchemaError> {
-    let patterns = jsonschema::PatternOptions::regex()
-        .size_limit(compile::PATTERN_LEN_MAX)
-        .dfa_size_limit(compile::PATTERN_LEN_MAX);
-    let build = jsonschema::options()
-        .with_draft(documents.draft().validator())
-        .with_pattern_options(patterns)
-        .should_validate_formats(false)
-        .with_retriever(FromRegistry(Arc::new(documents.external())))
-        .build(value);
-    build.map_err(|error| {
-        let path = error.instance_path().to_string();
-        let why: String = error.to_string().chars().take(300).collect();
-        SchemaError::invalid(SchemaType::JsonSchema, format!("#{path}"), why)
-    })
-}
-
-/// Hands the validator what was gathered beforehand, and nothing else.
-struct FromRegistry(Arc<BTreeMap<String, Value>>);
-
-impl jsonschema::Retrieve for FromRegistry {
-    fn retrieve(
-        &self,
-        uri: &jsonschema::Uri<String>,
-    ) -> Result<Value, Box<dyn std::error::Error + Send + Sync>> {
-        let wanted = uri.as_str();
-        let found = self.0.get(wanted).or_else(|| {
-            // A relative name was made absolute by the validator.
-            self.0
-                .iter()
-                .find(|(name, _)| wanted.ends_with(&format!("/{name}")))
-                .map(|(_, value)| value)
-        });
-        found.cloned().ok_or_else(|| format!("`{wanted}` is not in the registry").into())
     }
 }

@@ -5,10 +5,10 @@
 //! negation of a literal says which type the value has. Nodes are named by their content: equal
 //! parts of two versions are the same node, and comparing them costs nothing.
 
+use super::pattern::Pattern;
 use super::ratio::Ratio;
 use super::text;
 use crate::fingerprint::short;
-use regex::Regex;
 use serde_json::Value;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(crate) enum Form {
     Any(Vec<Node>),
     One(Vec<Node>),
     Not(Node),
-    /// A recursive `$ref`: the key of a target of the same schema.
+    /// A `$ref` to a recursive target. The key stands for the target's content (see `cycles`).
     Ref(u128),
     Types(TypeSet),
     /// Sorted by their text.
@@ -63,6 +63,11 @@ pub(crate) enum Form {
     Required(String),
     Props(Props),
     Names(Node),
+    /// `unevaluatedProperties: inner`, which with its sibling keywords means the same as `model`.
+    Unevaluated {
+        model: Node,
+        inner: Node,
+    },
     /// A keyword that the algebra does not model; equal ones are equal, others are undecided.
     Opaque {
         keyword: String,
@@ -86,14 +91,6 @@ impl Props {
             .ok()
             .map(|at| &self.named[at].1)
     }
-}
-
-#[derive(Clone)]
-pub(crate) struct Pattern {
-    pub(crate) text: Arc<str>,
-    pub(crate) regex: Regex,
-    /// The pattern in the syntax of our own engine.
-    pub(crate) rust: Arc<str>,
 }
 
 /// The types of JSON, with numbers split in whole and other ones.
@@ -269,6 +266,7 @@ pub(crate) fn node(mut form: Form) -> Node {
             let _ = write!(name, " rest:{:x}", props.rest.id);
         }
         Form::Names(inner) => list("names", &mut [inner].into_iter()),
+        Form::Unevaluated { model, .. } => list("unevaluated", &mut [model].into_iter()),
         Form::Opaque { keyword, inner, .. } => {
             list(&format!("opaque {keyword}"), &mut inner.iter())
         }

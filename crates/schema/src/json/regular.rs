@@ -2,10 +2,11 @@
 //! match others?
 //!
 //! The patterns become automata over classes of characters, and their product is searched breadth
-//! first, so the witness is a shortest one. Word boundaries, classes with very many ranges and
-//! products that grow too large are given up as undecided.
+//! first, so the witness is a shortest one. A pattern without an exact automaton (look-around, word
+//! boundaries, very large classes) is widened or left out: "empty" is then still proved, but the caller
+//! has to check a string that is found. Products that grow too large are given up as undecided.
 
-use super::node::Pattern;
+use super::pattern::Pattern;
 use regex_syntax::hir::{Class, Hir, HirKind, Look};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,6 +18,9 @@ const CLASSES_MAX: usize = 400;
 const PRODUCT_MAX: usize = 6_000;
 /// Lengths are counted up to here.
 const LENGTH_MAX: u64 = 300;
+
+/// States of an automaton that are visited in the time of one step of the solver.
+const VISITS_PER_STEP: u64 = 16;
 
 /// What a search came to.
 pub(crate) enum Search {
@@ -31,25 +35,39 @@ pub(crate) struct Wanted<'a> {
     pub(crate) len_min: u64,
     pub(crate) len_max: Option<u64>,
     pub(crate) excluded: &'a BTreeSet<String>,
+    /// Punctuation is tried before letters and digits.
+    pub(crate) punctuation_first: bool,
 }
 
-pub(crate) fn search(wanted: &Wanted<'_>) -> Search {
-    try_search(wanted).unwrap_or(Search::Undecided)
+/// Searches, and subtracts the steps taken from `work_left`.
+pub(crate) fn search(wanted: &Wanted<'_>, work_left: &mut u64) -> Search {
+    let mut visits_left = work_left.saturating_mul(VISITS_PER_STEP);
+    let found = try_search(wanted, &mut visits_left);
+    *work_left = visits_left / VISITS_PER_STEP;
+    found.unwrap_or(Search::Undecided)
 }
 
-fn try_search(wanted: &Wanted<'_>) -> Option<Search> {
-    if wanted.len_min > LENGTH_MAX || wanted.len_max.is_some_and(|max| max > LENGTH_MAX) {
+fn try_search(wanted: &Wanted<'_>, visits_left: &mut u64) -> Option<Search> {
+    if wanted.len_min > LENGTH_MAX {
         return None;
     }
-    let automata: Vec<Automaton> = wanted
-        .matching
-        .iter()
-        .chain(wanted.not_matching)
-        .map(|pattern| Automaton::of(&pattern.rust))
-        .collect::<Option<_>>()?;
-    let samples = samples(&automata, wanted.excluded)?;
+    // Leaving out a long upper bound only widens the search.
+    let wanted = &Wanted { len_max: wanted.len_max.filter(|max| *max <= LENGTH_MAX), ..*wanted };
+    let matching = wanted.matching.iter().filter_map(|pattern| pattern.regular());
+    let mut automata: Vec<Automaton> =
+        matching.filter_map(|regular| Automaton::of(&regular.syntax)).collect();
+    let positive = automata.len();
+    let not_matching = wanted.not_matching.iter().filter_map(|pattern| pattern.regular());
+    automata.extend(
+        not_matching
+            .filter(|regular| regular.is_exact)
+            .filter_map(|regular| Automaton::of(&regular.syntax)),
+    );
+    let mut samples = samples(&automata, wanted.excluded)?;
+    if wanted.punctuation_first {
+        samples.sort_by_key(|char| !char.is_ascii_punctuation());
+    }
     let excluded = Words::of(wanted.excluded);
-    let positive = wanted.matching.len();
     let count_max = wanted.len_max.unwrap_or(wanted.len_min);
 
     let start: Vec<Set> = automata.iter().map(Automaton::start).collect();
@@ -65,6 +83,11 @@ fn try_search(wanted: &Wanted<'_>) -> Option<Search> {
         }
         if wanted.len_max.is_some_and(|max| len >= max) {
             continue;
+        }
+        let states: usize = sets.iter().map(|set| set.states.len() + 1).sum();
+        *visits_left = visits_left.saturating_sub((states * samples.len()) as u64);
+        if *visits_left == 0 {
+            return None;
         }
         for sample in &samples {
             let next: Vec<Set> = sets
@@ -338,10 +361,11 @@ impl Automaton {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::json::pattern::Patterns;
+    use crate::limits::Origin;
 
     fn pattern(text: &str) -> Pattern {
-        let rust = jsonschema_regex::to_rust_regex(text).unwrap().into_owned();
-        Pattern { text: text.into(), regex: regex::Regex::new(&rust).unwrap(), rust: rust.into() }
+        Patterns::new(Origin::New).get(text, "").unwrap()
     }
 
     fn included(old: &str, new: &str) -> &'static str {
@@ -353,13 +377,12 @@ mod tests {
             len_min: 0,
             len_max: None,
             excluded: &excluded,
+            punctuation_first: false,
         };
-        match search(&wanted) {
+        match search(&wanted, &mut 400_000) {
             Search::Empty => "yes",
-            Search::Found(text) => {
-                assert!(old.regex.is_match(&text) && !new.regex.is_match(&text), "{text:?}");
-                "no"
-            }
+            Search::Found(text) if old.matches_name(&text) && !new.matches_name(&text) => "no",
+            Search::Found(_) => "unconfirmed",
             Search::Undecided => "undecided",
         }
     }
@@ -377,7 +400,9 @@ mod tests {
             ("^(foo|bar)$", "^(bar|baz|foo)$", "yes"),
             ("^x", "^y", "no"),
             ("$", "^", "yes"),
-            ("a", r"\bа", "undecided"),
+            ("a", r"\ba", "unconfirmed"),
+            ("^(?!0)[0-9]+$", "^[0-9]*$", "yes"),
+            ("^[0-9]+$", "^(?!x)[0-9]+$", "unconfirmed"),
         ] {
             assert_eq!(included(old, new), expected, "{old} in {new}");
         }
@@ -387,13 +412,17 @@ mod tests {
     fn lengths_count() {
         let (a, excluded) = (pattern("^a+$"), BTreeSet::from(["aaa".to_owned()]));
         let wanted = |len_min, len_max| {
-            search(&Wanted {
-                matching: &[&a],
-                not_matching: &[],
-                len_min,
-                len_max,
-                excluded: &excluded,
-            })
+            search(
+                &Wanted {
+                    matching: &[&a],
+                    not_matching: &[],
+                    len_min,
+                    len_max,
+                    excluded: &excluded,
+                    punctuation_first: false,
+                },
+                &mut 400_000,
+            )
         };
         assert!(matches!(wanted(5, Some(6)), Search::Found(text) if text == "aaaaa"));
         assert!(matches!(wanted(0, Some(0)), Search::Empty));

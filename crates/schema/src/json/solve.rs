@@ -7,15 +7,19 @@
 //!
 //! Law: `No` is proved, `Yes` carries a value, everything else is `Unsure` with a reason; the work is
 //! bounded. Values are finite, so a question that comes up inside itself adds nothing and is `No`
-//! there; such an answer is not remembered, because it holds only under that assumption.
+//! there; an answer that relies on this is provisional until the outer question is `No` too.
 
 mod array;
+mod choice;
 mod object;
 mod scalar;
 
 use super::eval::Eval;
 use super::node::{Form, Node, TypeSet};
+use super::overlap::Outlines;
+use super::pattern::Pattern;
 use crate::limits::COMPARE_WORK_MAX;
+use choice::Choice;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,6 +77,11 @@ pub(crate) struct Solver<'a> {
     open: Vec<Vec<Key>>,
     /// The outermost question that an answer since then took for granted.
     leaned_on: usize,
+    /// Questions that are `No` if the open question at this index is.
+    provisional: BTreeMap<Vec<Key>, usize>,
+    /// The keys of `provisional`, oldest first.
+    provisional_order: Vec<Vec<Key>>,
+    outlines: Outlines,
     declared: BTreeMap<u128, std::sync::Arc<Declared>>,
 }
 
@@ -80,7 +89,7 @@ pub(crate) struct Solver<'a> {
 #[derive(Default)]
 struct Declared {
     names: BTreeSet<String>,
-    patterns: Vec<super::node::Pattern>,
+    patterns: Vec<Pattern>,
 }
 
 /// Literals gathered so far, and what is left to choose.
@@ -89,7 +98,9 @@ struct Branch {
     types: TypeSet,
     signs: BTreeMap<u128, (bool, Side)>,
     literals: Vec<Goal>,
-    choices: Vec<Vec<Goal>>,
+    /// The intersections that the value is known to be in.
+    within: Vec<Node>,
+    choices: Vec<Choice>,
 }
 
 impl<'a> Solver<'a> {
@@ -101,6 +112,9 @@ impl<'a> Solver<'a> {
             known: BTreeMap::new(),
             open: Vec::new(),
             leaned_on: usize::MAX,
+            provisional: BTreeMap::new(),
+            provisional_order: Vec::new(),
+            outlines: Outlines::default(),
             declared: BTreeMap::new(),
         }
     }
@@ -125,20 +139,22 @@ impl<'a> Solver<'a> {
         if let Some(known) = self.known.get(&key) {
             return known.clone();
         }
-        if let Some(at) = self.open.iter().position(|open| *open == key) {
+        let assumed = self.open.iter().position(|open| *open == key);
+        if let Some(at) = assumed.or_else(|| self.provisional.get(&key).copied()) {
             self.leaned_on = self.leaned_on.min(at);
             return Found::No;
         }
         if self.open.len() >= DEPTH_MAX {
             return Found::Unsure("the schemas nest too deeply to compare", None);
         }
-        let own = self.open.len();
+        let (own, provisional_from) = (self.open.len(), self.provisional_order.len());
         self.open.push(key);
         let outer = std::mem::replace(&mut self.leaned_on, usize::MAX);
         let branch = Branch {
             types: TypeSet::ALL,
             signs: BTreeMap::new(),
             literals: Vec::new(),
+            within: Vec::new(),
             choices: Vec::new(),
         };
         let found = self.expand(goals.clone(), branch, &goals);
@@ -147,9 +163,20 @@ impl<'a> Solver<'a> {
         if leaned_on < own {
             self.leaned_on = self.leaned_on.min(leaned_on);
         }
-        if leaned_on >= own || !found.is_no() {
-            self.known.insert(key, found.clone());
+        if found.is_no() && leaned_on < own {
+            self.provisional_order.push(key);
+            for key in &self.provisional_order[provisional_from..] {
+                self.provisional.insert(key.clone(), leaned_on);
+            }
+            return found;
         }
+        for inner in self.provisional_order.split_off(provisional_from) {
+            self.provisional.remove(&inner);
+            if found.is_no() {
+                self.known.insert(inner, Found::No);
+            }
+        }
+        self.known.insert(key, found.clone());
         found
     }
 
@@ -200,21 +227,16 @@ impl<'a> Solver<'a> {
             (Form::True, true) | (Form::False, false) => {}
             (Form::True, false) | (Form::False, true) => branch.types = TypeSet(0),
             (Form::All(parts), true) => {
-                pending.extend(parts.iter().map(|(_, inner)| part(inner, true)))
+                pending.extend(parts.iter().map(|(_, inner)| part(inner, true)));
+                branch.within.push(node.clone());
             }
-            (Form::All(parts), false) => {
-                branch.choices.push(parts.iter().map(|(_, inner)| part(inner, false)).collect());
-            }
-            (Form::Any(nodes), true) => {
-                branch.choices.push(nodes.iter().map(|inner| part(inner, true)).collect());
+            (Form::All(_), false) | (Form::Any(_), true) | (Form::One(_), _) => {
+                branch.choices.push(Choice::new(Goal { node, positive, side }));
             }
             (Form::Any(nodes), false) => {
                 pending.extend(nodes.iter().map(|inner| part(inner, false)))
             }
-            (Form::One(nodes), true) => {
-                branch.choices.push(one_of(nodes, side));
-            }
-            (Form::One(nodes), false) => branch.choices.push(not_one_of(nodes, side)),
+            (Form::Unevaluated { model, .. }, _) => pending.push(part(model, positive)),
             (Form::Not(inner), _) => pending.push(part(inner, !positive)),
             (Form::Ref(key), _) => match self.targets.iter().find_map(|table| table.get(key)) {
                 Some(target) => pending.push(part(target, positive)),
@@ -230,54 +252,6 @@ impl<'a> Solver<'a> {
                 branch.literals.push(Goal { node, positive, side });
             }
         }
-    }
-
-    /// Works on the choices that are left. An alternative that already fails with what is certain,
-    /// other choices left aside, fails with them too.
-    fn choose(&mut self, mut branch: Branch, location: &[Goal]) -> Found {
-        let choices = std::mem::take(&mut branch.choices);
-        if choices.is_empty() {
-            return self.settle(&branch, location);
-        }
-        let lookahead = choices.len() > 1;
-        let mut unsure = None;
-        let mut alive: Vec<Vec<Goal>> = Vec::with_capacity(choices.len());
-        for alternatives in choices {
-            let mut left = Vec::new();
-            for alternative in alternatives {
-                if !branch.allows(&alternative) {
-                    continue;
-                }
-                if lookahead {
-                    match self.expand(vec![alternative.clone()], branch.clone(), location) {
-                        Found::No => continue,
-                        Found::Unsure(why, _) => unsure = Some(why),
-                        Found::Yes(_) => {}
-                    }
-                }
-                left.push(alternative);
-            }
-            match left.len() {
-                0 => return Found::No,
-                _ => alive.push(left),
-            }
-        }
-        alive.sort_by_key(Vec::len);
-        let first = alive.remove(0);
-        let mut answer = Found::No;
-        for alternative in first {
-            let mut next = branch.clone();
-            next.choices = alive.clone();
-            match self.expand(vec![alternative], next, location) {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
-            }
-            if self.work_left == 0 {
-                return better(answer, unsure.unwrap_or(TOO_MUCH_WHY), None);
-            }
-        }
-        answer
     }
 
     /// Only literals are left: a value of one of the types that are possible.
@@ -404,8 +378,7 @@ impl<'a> Solver<'a> {
 
 impl Declared {
     fn has(&self, name: &str) -> bool {
-        self.names.contains(name)
-            || self.patterns.iter().any(|pattern| pattern.regex.is_match(name))
+        self.names.contains(name) || self.patterns.iter().any(|pattern| pattern.matches_name(name))
     }
 }
 
@@ -425,7 +398,9 @@ fn declare(
         Form::Any(nodes) | Form::One(nodes) => {
             nodes.iter().for_each(|inner| declare(inner, targets, seen, declared));
         }
-        Form::Not(inner) => declare(inner, targets, seen, declared),
+        Form::Not(inner) | Form::Unevaluated { model: inner, .. } => {
+            declare(inner, targets, seen, declared);
+        }
         Form::Ref(key) => {
             if let Some(target) = targets.iter().find_map(|table| table.get(key)) {
                 declare(target, targets, seen, declared);
@@ -484,33 +459,4 @@ impl Branch {
             _ => true,
         }
     }
-}
-
-/// Exactly one: as alternatives that are conjunctions.
-fn one_of(nodes: &[Node], side: Side) -> Vec<Goal> {
-    let conjunction = |chosen: usize| {
-        let parts = nodes.iter().enumerate().map(|(at, inner)| {
-            let part = if at == chosen { inner.clone() } else { super::node::not(inner.clone()) };
-            (String::new(), part)
-        });
-        Goal { node: super::node::node(Form::All(parts.collect())), positive: true, side }
-    };
-    (0..nodes.len()).map(conjunction).collect()
-}
-
-/// Not exactly one: none, or some two.
-fn not_one_of(nodes: &[Node], side: Side) -> Vec<Goal> {
-    let mut alternatives =
-        vec![Goal { node: super::node::node(Form::Any(nodes.to_vec())), positive: false, side }];
-    for (at, first) in nodes.iter().enumerate() {
-        for second in &nodes[at + 1..] {
-            let both = vec![(String::new(), first.clone()), (String::new(), second.clone())];
-            alternatives.push(Goal {
-                node: super::node::node(Form::All(both)),
-                positive: true,
-                side,
-            });
-        }
-    }
-    alternatives
 }

@@ -8,7 +8,10 @@ use super::{Enum, Field, Message, ProtobufSchema, Reserved, word};
 use crate::verdict::{Direction, Findings};
 use danube_core::schema::ProtobufLevel;
 use prost_types::field_descriptor_proto::Type;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Deepest recursion; messages can refer to each other in a chain of any length.
+const DEPTH_MAX: usize = 32;
 
 pub(super) fn compare(
     old: &ProtobufSchema,
@@ -30,7 +33,8 @@ pub(super) fn compare(
             return;
         }
     }
-    let mut walk = Walk { old, new, level, findings, seen: BTreeSet::new() };
+    let mut walk =
+        Walk { old, new, level, findings, seen: BTreeSet::new(), depth: 0, deferred: Vec::new() };
     walk.message(&old.root, &old.root);
     for (name, message) in &old.messages {
         if message.imported || message.is_map_entry {
@@ -42,6 +46,9 @@ pub(super) fn compare(
             let why = "the message is gone; fine as long as nothing refers to it";
             walk.findings.warn(name, "message_removed", why);
         }
+    }
+    while let Some((old_name, new_name)) = walk.deferred.pop() {
+        walk.message(old_name, new_name);
     }
     for (name, of) in &old.enums {
         if !of.imported && new.enums.contains_key(name) {
@@ -56,10 +63,16 @@ struct Walk<'a, 'f> {
     level: ProtobufLevel,
     findings: &'a mut Findings<'f>,
     seen: BTreeSet<(&'a str, &'a str)>,
+    depth: usize,
+    /// Messages that were reached at [`DEPTH_MAX`].
+    deferred: Vec<(&'a str, &'a str)>,
 }
 
 impl<'a> Walk<'a, '_> {
     fn message(&mut self, old_name: &'a str, new_name: &'a str) {
+        if self.depth >= DEPTH_MAX {
+            return self.deferred.push((old_name, new_name));
+        }
         if !self.seen.insert((old_name, new_name)) {
             return;
         }
@@ -87,7 +100,9 @@ impl<'a> Walk<'a, '_> {
 
     /// A number that both have.
     fn field(&mut self, old: &'a Field, new: &'a Field, path: &str) {
+        self.depth += 1;
         self.types(old, new, path);
+        self.depth -= 1;
         let (reader, writer) = match self.findings.direction() {
             Direction::NewReadsOld => (new, old),
             Direction::OldReadsNew => (old, new),
@@ -136,11 +151,15 @@ impl<'a> Walk<'a, '_> {
                 if let (Some(before), Some(after)) =
                     (before.fields.get(&number), after.fields.get(&number))
                 {
-                    self.types(before, after, path);
+                    self.plain_types(before, after, path);
                 }
             }
             return;
         }
+        self.plain_types(old, new, path);
+    }
+
+    fn plain_types(&mut self, old: &'a Field, new: &'a Field, path: &str) {
         if is_message(old.kind) && old.kind == new.kind {
             if old.type_name == new.type_name {
                 self.message(&old.type_name, &new.type_name);
@@ -249,17 +268,17 @@ impl<'a> Walk<'a, '_> {
             let of = |number| message.fields.get(&number).and_then(|field| field.oneof.as_ref());
             of(a).is_some() && of(a) == of(b)
         };
-        let numbers: Vec<i32> = reader
-            .fields
-            .iter()
-            .filter(|(number, field)| field.oneof.is_some() && writer.fields.contains_key(number))
-            .map(|(number, _)| *number)
-            .collect();
-        for (at, second) in numbers.iter().enumerate() {
+        // For each oneof of the reader: its first field, and the first that the writer keeps apart from it.
+        let mut partners: BTreeMap<&String, Vec<i32>> = BTreeMap::new();
+        for (second, field) in reader.fields.iter().filter(|(at, _)| writer.fields.contains_key(at))
+        {
+            let Some(oneof) = &field.oneof else { continue };
+            let earlier = partners.entry(oneof).or_default();
             // One partner is enough to tell; listing every pair would be noise.
-            let clash = numbers[..at].iter().find(|first| {
-                together(reader, **first, *second) && !together(writer, **first, *second)
-            });
+            let clash = earlier.iter().copied().find(|first| !together(writer, *first, *second));
+            if earlier.is_empty() || earlier.len() == 1 && clash.is_some() {
+                earlier.push(*second);
+            }
             if let Some(first) = clash {
                 let text = |message: &Message| {
                     let of = message.fields.get(second).and_then(|field| field.oneof.as_deref());
@@ -280,16 +299,21 @@ impl<'a> Walk<'a, '_> {
     }
 
     fn lifted(&mut self, old: &Reserved, new: &Reserved, name: &str) {
-        let kept = |range: &&(i64, i64)| {
-            // Ranges may be split and joined, so ends are compared number by number up to a bound.
-            let (low, high) = **range;
-            let ends = [low, high, i64::midpoint(low, high)];
-            let dense = (low..=high).take(1_000);
-            let covers =
-                |number: i64| new.ranges.iter().any(|(low, high)| (*low..=*high).contains(&number));
-            !(ends.into_iter().all(covers) && dense.into_iter().all(covers))
+        // Ranges may be split and joined between versions.
+        let mut sorted = new.ranges.clone();
+        sorted.sort_unstable();
+        let mut joined: Vec<(i64, i64)> = Vec::new();
+        for (low, high) in sorted {
+            match joined.last_mut() {
+                Some((_, end)) if low <= *end + 1 => *end = high.max(*end),
+                _ => joined.push((low, high)),
+            }
+        }
+        let is_lifted = |(low, high): &&(i64, i64)| {
+            let before = joined.partition_point(|(start, _)| start <= low);
+            joined[..before].last().is_none_or(|(_, end)| end < high)
         };
-        for (low, high) in old.ranges.iter().filter(kept) {
+        for (low, high) in old.ranges.iter().filter(is_lifted) {
             let why = format!(
                 "the reservation of {low} to {high} is lifted; this registry still remembers it, other tools \
                  will not"
@@ -303,9 +327,10 @@ impl<'a> Walk<'a, '_> {
         if self.level != ProtobufLevel::Json {
             return;
         }
+        let numbers: BTreeMap<&String, &i32> =
+            old.fields.iter().rev().map(|(number, field)| (&field.json_name, number)).collect();
         for (number, field) in &new.fields {
-            let before = old.fields.iter().find(|(_, before)| before.json_name == field.json_name);
-            if let Some((before, _)) = before
+            if let Some(&before) = numbers.get(&field.json_name)
                 && before != number
             {
                 self.findings.old_new(

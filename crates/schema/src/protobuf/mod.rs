@@ -8,11 +8,13 @@
 
 mod codec;
 mod compare;
+mod editions;
 mod parse;
 mod payload;
+mod tokens;
 
 use crate::error::{PayloadFault, SchemaError};
-use crate::limits::PayloadLimits;
+use crate::limits::{Origin, PayloadLimits};
 use crate::references::References;
 use crate::verdict::Findings;
 use danube_core::schema::ProtobufLevel;
@@ -32,6 +34,8 @@ pub(crate) struct ProtobufSchema {
 #[derive(Default)]
 struct Message {
     fields: BTreeMap<i32, Field>,
+    /// The numbers of its required fields.
+    required: BTreeSet<i32>,
     reserved: Reserved,
     is_map_entry: bool,
     /// Imported messages are compared only where something refers to them.
@@ -74,8 +78,9 @@ impl ProtobufSchema {
     pub(crate) fn parse(
         definition: &[u8],
         references: &dyn References,
+        origin: Origin,
     ) -> Result<ProtobufSchema, SchemaError> {
-        parse::parse(definition, references)
+        parse::parse(definition, references, origin)
     }
 
     /// Descriptors without comments, in a fixed order, and the root.

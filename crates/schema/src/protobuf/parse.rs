@@ -1,12 +1,17 @@
 //! Compiles a `.proto` text from memory. Imports come from the registry; Google's well-known types
 //! are built in.
 
+use super::editions::{self, Edition, join};
+use super::tokens::tokens;
 use super::{Enum, Field, Message, ProtobufSchema, Reserved};
 use crate::error::SchemaError;
-use crate::limits::{DEFINITION_NESTING_MAX, NODES_MAX, REFERENCES_LEN_MAX, REFERENCES_MAX};
+use crate::limits::{
+    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, Origin, REFERENCES_LEN_MAX, REFERENCES_MAX,
+};
 use crate::references::References;
 use danube_core::schema::SchemaType;
 use prost::Message as _;
+use prost_reflect::DescriptorPool;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
@@ -17,20 +22,162 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What the definition itself is called among the files.
 const OWN_NAME: &str = "danube-definition.proto";
 
+/// Longest file whose semantic errors have a line. Finding the lines of all errors is quadratic.
+const LOCATED_LEN_MAX: usize = 64 << 10;
+
 const WELL_KNOWN: &str = "google/protobuf/";
 
 pub(super) fn parse(
     definition: &[u8],
     references: &dyn References,
+    origin: Origin,
 ) -> Result<ProtobufSchema, SchemaError> {
-    let text = source(definition)?;
-    let mut sources = BTreeMap::from([(OWN_NAME.to_owned(), text.clone())]);
-    gather(&text, references, &mut sources)?;
-    let mut compiler = protox::Compiler::with_file_resolver(FromMemory(sources));
-    compiler.include_imports(true).include_source_info(false);
-    compiler.open_file(OWN_NAME).map_err(|error| syntax(&error))?;
-    let mut files = compiler.file_descriptor_set().file;
+    // A lone CR is white space to `protox` and does not end a comment. Stored definitions were read
+    // that way, so that reading goes first.
+    let mut sources = Sources::new(origin, false);
+    let literal = sources.compile(definition, references);
+    if !sources.has_lone_cr || literal.is_ok() && origin == Origin::Stored {
+        return literal;
+    }
+    let by_lines = Sources::new(origin, true).compile(definition, references)?;
+    if literal.is_ok_and(|literal| literal.canonical != by_lines.canonical) {
+        let why = "its lines end with CR alone, which leaves it open where a `//` comment ends; save it \
+                   with LF or CRLF line ends";
+        return Err(SchemaError::syntax(SchemaType::Protobuf, why));
+    }
+    Ok(by_lines)
+}
 
+/// The files of one definition, as `protox` can read them.
+struct Sources {
+    origin: Origin,
+    cr_ends_line: bool,
+    has_lone_cr: bool,
+    texts: BTreeMap<String, String>,
+    editions: BTreeMap<String, Edition>,
+    names_len: usize,
+}
+
+impl Sources {
+    fn new(origin: Origin, cr_ends_line: bool) -> Sources {
+        let (texts, editions) = (BTreeMap::new(), BTreeMap::new());
+        Sources { origin, cr_ends_line, has_lone_cr: false, texts, editions, names_len: 0 }
+    }
+
+    /// Adds a file, and returns the names that it imports.
+    fn add(&mut self, name: &str, bytes: &[u8]) -> Result<Vec<String>, SchemaError> {
+        let mut text = utf8(bytes)?.trim_start_matches('\u{FEFF}').to_owned();
+        self.has_lone_cr |= text.split('\r').skip(1).any(|after| !after.starts_with('\n'));
+        if self.cr_ends_line {
+            text = text.replace("\r\n", "\n").replace('\r', "\n");
+        }
+        self.check_size(&text)?;
+        if let Some((proto2, edition)) = editions::to_proto2(&text)? {
+            text = proto2;
+            self.editions.insert(name.to_owned(), edition);
+        }
+        let file = File::from_source(name, &text).map_err(|error| syntax(&error))?;
+        self.texts.insert(name.to_owned(), text);
+        Ok(file.file_descriptor_proto().dependency.clone())
+    }
+
+    /// Bounds the nesting, and the full names that compiling will build, before anything is parsed.
+    fn check_size(&mut self, text: &str) -> Result<(), SchemaError> {
+        // The length of the full name of each open bracket's scope.
+        let mut scopes = Vec::new();
+        let (mut package_len, mut previous, mut is_package) = (0, "", false);
+        for token in tokens(text) {
+            let scope_len = scopes.last().copied().unwrap_or(0);
+            is_package =
+                is_package && token.text != ";" || scopes.is_empty() && token.text == "package";
+            package_len += if is_package { token.text.len() } else { 0 };
+            match token.text {
+                "{" | "[" | "(" | "<" => scopes.push(scope_len + previous.len()),
+                "}" | "]" | ")" | ">" => drop(scopes.pop()),
+                _ => {}
+            }
+            if scopes.len() > DEFINITION_NESTING_MAX {
+                return Err(too_large("its nesting", scopes.len(), DEFINITION_NESTING_MAX));
+            }
+            self.names_len += if matches!(token.text, "{" | "=") { scope_len } else { 0 };
+            previous = token.text;
+        }
+        let names = tokens(text).filter(|token| matches!(token.text, "{" | "=")).count();
+        self.names_len = self.names_len.saturating_add(names.saturating_mul(package_len));
+        let what = "the length of its full names in bytes";
+        self.origin.limit(SchemaType::Protobuf, what, self.names_len, NAMES_LEN_MAX)
+    }
+
+    /// Adds the definition and everything that it imports.
+    fn gather(
+        &mut self,
+        definition: &[u8],
+        references: &dyn References,
+    ) -> Result<(), SchemaError> {
+        let mut pulled_len = 0;
+        let mut pending = vec![("import".to_owned(), self.add(OWN_NAME, definition)?)];
+        while let Some((importer, names)) = pending.pop() {
+            for name in names {
+                if name.starts_with(WELL_KNOWN) || self.texts.contains_key(&name) {
+                    continue;
+                }
+                let Some(bytes) = references.definition(&name) else {
+                    let kind = SchemaType::Protobuf;
+                    return Err(SchemaError::UnknownReference { kind, path: importer, name });
+                };
+                pulled_len += bytes.len();
+                if pulled_len > REFERENCES_LEN_MAX {
+                    let what = "the length of its references in bytes";
+                    return Err(too_large(what, pulled_len, REFERENCES_LEN_MAX));
+                }
+                if self.texts.len() > REFERENCES_MAX {
+                    return Err(too_large(
+                        "its number of references",
+                        self.texts.len(),
+                        REFERENCES_MAX,
+                    ));
+                }
+                let imports = self.add(&name, &bytes)?;
+                pending.push((name, imports));
+            }
+        }
+        Ok(())
+    }
+
+    fn compile(
+        &mut self,
+        definition: &[u8],
+        references: &dyn References,
+    ) -> Result<ProtobufSchema, SchemaError> {
+        self.gather(definition, references)?;
+        let mut compiler = protox::Compiler::with_file_resolver(FromMemory(self.texts.clone()));
+        compiler.include_imports(true).include_source_info(false);
+        compiler.open_file(OWN_NAME).map_err(|error| syntax(&error))?;
+        let mut files = compiler.file_descriptor_set().file;
+        let mut pool = compiler.descriptor_pool();
+        if !self.editions.is_empty() {
+            for file in &mut files {
+                if let Some(edition) = self.editions.get(file.name()) {
+                    edition.apply(file);
+                }
+            }
+            pool = DescriptorPool::new();
+            pool.add_file_descriptor_protos(files.clone())
+                .map_err(|error| SchemaError::syntax(SchemaType::Protobuf, error.to_string()))?;
+        }
+        let mut schema = assemble(&self.texts[OWN_NAME], files, &pool)?;
+        for (name, edition) in &self.editions {
+            schema.canonical.extend(format!("\n{name}{}", edition.canonical()).bytes());
+        }
+        Ok(schema)
+    }
+}
+
+fn assemble(
+    text: &str,
+    mut files: Vec<FileDescriptorProto>,
+    pool: &DescriptorPool,
+) -> Result<ProtobufSchema, SchemaError> {
     let mut schema = Tables::default();
     for file in &files {
         let prefix = file.package().to_owned();
@@ -45,8 +192,8 @@ pub(super) fn parse(
     if nodes > NODES_MAX {
         return Err(too_large("its number of fields", nodes, NODES_MAX));
     }
-    let root = root(&text, &files, &schema)?;
-    let descriptor = compiler.descriptor_pool().get_message_by_name(&root).ok_or_else(|| {
+    let root = root(text, &files, &schema)?;
+    let descriptor = pool.get_message_by_name(&root).ok_or_else(|| {
         SchemaError::syntax(SchemaType::Protobuf, format!("message `{root}` is not to be found"))
     })?;
     let canonical = canonical(&mut files, &root);
@@ -66,18 +213,13 @@ struct Tables {
     enums: BTreeMap<String, Enum>,
 }
 
-fn source(bytes: &[u8]) -> Result<String, SchemaError> {
-    let text = std::str::from_utf8(bytes).map_err(|error| {
+fn utf8(bytes: &[u8]) -> Result<&str, SchemaError> {
+    std::str::from_utf8(bytes).map_err(|error| {
         SchemaError::syntax(
             SchemaType::Protobuf,
             format!("it is not UTF-8: bad byte at offset {}", error.valid_up_to()),
         )
-    })?;
-    let depth = nesting(text);
-    if depth > DEFINITION_NESTING_MAX {
-        return Err(too_large("its nesting", depth, DEFINITION_NESTING_MAX));
-    }
-    Ok(text.trim_start_matches('\u{FEFF}').to_owned())
+    })
 }
 
 fn too_large(what: &'static str, got: usize, max: usize) -> SchemaError {
@@ -90,96 +232,18 @@ fn syntax(error: &protox::Error) -> SchemaError {
     SchemaError::syntax(SchemaType::Protobuf, why.chars().take(400).collect::<String>())
 }
 
-/// The deepest nesting of brackets outside strings and comments, plus the longest row of signs that
-/// a parser may take one by one.
-fn nesting(text: &str) -> usize {
-    let (mut depth, mut deepest) = (0_usize, 0_usize);
-    let mut chars = text.chars().peekable();
-    while let Some(char) = chars.next() {
-        match (char, chars.peek()) {
-            ('/', Some('/')) => while chars.next_if(|next| *next != '\n').is_some() {},
-            ('/', Some('*')) => {
-                chars.next();
-                let mut star = false;
-                for next in chars.by_ref() {
-                    if star && next == '/' {
-                        break;
-                    }
-                    star = next == '*';
-                }
-            }
-            (quote @ ('"' | '\''), _) => {
-                let mut escaped = false;
-                for next in chars.by_ref() {
-                    match next {
-                        _ if escaped => escaped = false,
-                        '\\' => escaped = true,
-                        // Strings end with their line.
-                        '\n' => break,
-                        _ if next == quote => break,
-                        _ => {}
-                    }
-                }
-            }
-            ('{' | '[' | '(' | '<', _) => {
-                depth += 1;
-                deepest = deepest.max(depth);
-            }
-            ('}' | ']' | ')' | '>', _) => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-    }
-    deepest
-}
-
-/// Collects the texts of everything imported, breadth first.
-fn gather(
-    text: &str,
-    references: &dyn References,
-    sources: &mut BTreeMap<String, String>,
-) -> Result<(), SchemaError> {
-    let mut pulled_len = 0;
-    let mut texts = vec![(OWN_NAME.to_owned(), text.to_owned())];
-    while let Some((importer, text)) = texts.pop() {
-        let file = File::from_source(&importer, &text).map_err(|error| syntax(&error))?;
-        for name in &file.file_descriptor_proto().dependency {
-            if name.starts_with(WELL_KNOWN) || sources.contains_key(name) {
-                continue;
-            }
-            let Some(bytes) = references.definition(name) else {
-                return Err(SchemaError::UnknownReference {
-                    kind: SchemaType::Protobuf,
-                    path: if importer == OWN_NAME { "import".to_owned() } else { importer },
-                    name: name.clone(),
-                });
-            };
-            pulled_len += bytes.len();
-            if pulled_len > REFERENCES_LEN_MAX {
-                let what = "the length of its references in bytes";
-                return Err(too_large(what, pulled_len, REFERENCES_LEN_MAX));
-            }
-            let text = source(&bytes)?;
-            sources.insert(name.clone(), text.clone());
-            if sources.len() > REFERENCES_MAX + 1 {
-                return Err(too_large(
-                    "its number of references",
-                    sources.len() - 1,
-                    REFERENCES_MAX,
-                ));
-            }
-            texts.push((name.clone(), text));
-        }
-    }
-    Ok(())
-}
-
 /// Every file there is; no other exists.
 struct FromMemory(BTreeMap<String, String>);
 
 impl FileResolver for FromMemory {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match self.0.get(name) {
-            Some(text) => File::from_source(name, text),
+            Some(text) if text.len() <= LOCATED_LEN_MAX => File::from_source(name, text),
+            Some(text) => {
+                let mut file = File::from_source(name, text)?.file_descriptor_proto().clone();
+                file.source_code_info = None;
+                Ok(File::from_file_descriptor_proto(file))
+            }
             None => GoogleFileResolver::new().open_file(name),
         }
     }
@@ -216,10 +280,6 @@ fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<St
     }
 }
 
-fn join(prefix: &str, name: &str) -> String {
-    if prefix.is_empty() { name.to_owned() } else { format!("{prefix}.{name}") }
-}
-
 fn add_message(schema: &mut Tables, prefix: &str, of: &DescriptorProto, imported: bool) {
     let full = join(prefix, of.name());
     let mut message = Message {
@@ -228,6 +288,7 @@ fn add_message(schema: &mut Tables, prefix: &str, of: &DescriptorProto, imported
         ..Message::default()
     };
     for field in &of.field {
+        message.required.extend((field.label() == Label::Required).then_some(field.number()));
         message.fields.insert(field.number(), field_of(field, of));
     }
     // The end of a message's range is excluded, the end of an enum's is not.
@@ -298,20 +359,22 @@ fn canonical(files: &mut Vec<FileDescriptorProto>, root: &str) -> Vec<u8> {
 
 fn sort_message(message: &mut DescriptorProto) {
     // Oneofs are referred to by position, so their order follows that of their first field.
-    let first_field = |message: &DescriptorProto, at: usize| {
-        let of = |field: &&FieldDescriptorProto| {
-            field.oneof_index.and_then(|index| usize::try_from(index).ok()) == Some(at)
-        };
-        message.field.iter().filter(of).map(FieldDescriptorProto::number).min()
-    };
+    let mut first_fields = vec![None::<i32>; message.oneof_decl.len()];
+    for field in &message.field {
+        let at = field.oneof_index.and_then(|index| usize::try_from(index).ok());
+        if let Some(first) = at.and_then(|at| first_fields.get_mut(at)) {
+            *first = Some(first.map_or(field.number(), |first| first.min(field.number())));
+        }
+    }
     let mut order: Vec<usize> = (0..message.oneof_decl.len()).collect();
-    order.sort_by_key(|at| first_field(message, *at));
+    order.sort_by_key(|at| first_fields[*at]);
+    let moved_to: BTreeMap<usize, i32> = order.iter().copied().zip(0..).collect();
     let declared = std::mem::take(&mut message.oneof_decl);
     message.oneof_decl = order.iter().map(|at| declared[*at].clone()).collect();
     for field in &mut message.field {
         if let Some(index) = &mut field.oneof_index {
-            let now = order.iter().position(|at| i32::try_from(*at) == Ok(*index));
-            *index = now.and_then(|now| i32::try_from(now).ok()).unwrap_or(*index);
+            let now = usize::try_from(*index).ok().and_then(|at| moved_to.get(&at));
+            *index = now.copied().unwrap_or(*index);
         }
     }
     message.field.sort_by_key(FieldDescriptorProto::number);

@@ -8,7 +8,6 @@ use super::{Field, Message, ProtobufSchema};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 use prost_types::field_descriptor_proto::Type;
-use std::collections::BTreeSet;
 
 pub(super) fn validate(
     schema: &ProtobufSchema,
@@ -47,12 +46,7 @@ impl<'a> Walk<'a> {
             .depth_left
             .checked_sub(1)
             .ok_or_else(|| fault("is nested deeper than the limit allows"))?;
-        let mut required: BTreeSet<i32> = message
-            .fields
-            .iter()
-            .filter(|(_, field)| field.required)
-            .map(|(number, _)| *number)
-            .collect();
+        let mut required = message.required.clone();
         loop {
             if self.rest.is_empty() && ends_with.is_none() {
                 break;

@@ -156,7 +156,7 @@ fn patterns_that_explode() {
         let text = Value::from("a".repeat(100_000)).to_string();
         let _ = schema.validate(text.as_bytes(), &PayloadLimits::default());
     }
-    for pattern in ["(?=a)b", r"(a)\1", "(?<!x)y", "((((((a{90}){90}){90}){90}){90}){90})", "("] {
+    for pattern in [r"(a)\2", "(?=(?>a))", "[b-a]", r"\q", "("] {
         let refused = refusal(SchemaType::JsonSchema, &j!({"pattern": pattern}).to_string());
         assert!(refused.contains("pattern"), "{refused}");
     }

@@ -4,8 +4,12 @@
 mod cases;
 mod codec;
 mod corpus;
+mod editions;
+mod expensive;
 mod fingerprints;
+mod generated;
 mod hostile;
+mod logical;
 mod pairs;
 mod payloads;
 mod properties;

@@ -31,7 +31,7 @@ fn literal() -> impl Strategy<Value = Value> {
         Just(j!({"multipleOf": 0.5})),
         (0..3_u32).prop_map(|len| j!({"type": "string", "maxLength": len})),
         (0..3_u32).prop_map(|len| j!({"minLength": len})),
-        select(vec!["^a", "b$", "^[ab]{1,2}$", "^c+$"])
+        select(vec!["^a", "b$", "^[ab]{1,2}$", "^c+$", "^(?!ab)a"])
             .prop_map(|pattern| j!({"pattern": pattern})),
         prop::collection::vec(
             select(vec![
@@ -87,6 +87,16 @@ fn schema() -> impl Strategy<Value = Value> {
             inner.clone().prop_map(|of| j!({"type": "array", "items": of})),
             inner.clone().prop_map(|of| j!({"contains": of})),
             inner.clone().prop_map(|of| j!({"propertyNames": of})),
+            (inner.clone(), inner.clone()).prop_map(|(mut of, rest)| {
+                if of.is_object() {
+                    of["unevaluatedProperties"] = rest;
+                }
+                of
+            }),
+            prop::collection::vec((0..3_u32, inner.clone()), 2..4).prop_map(|branches| {
+                let branch = |(tag, of)| j!({"required": ["a"], "properties": {"a": {"const": tag}, "b": of}});
+                j!({"oneOf": branches.into_iter().map(branch).collect::<Vec<_>>()})
+            }),
             list.clone().prop_map(|of| j!({"allOf": of})),
             list.clone().prop_map(|of| j!({"anyOf": of})),
             list.prop_map(|of| j!({"oneOf": of})),

@@ -6,7 +6,8 @@
 //! name is does not need one.
 
 use super::{Declared, Found, Goal, Side, Solver, TOO_MUCH, better};
-use crate::json::node::{Form, Node, Pattern, Props, TypeSet, node};
+use crate::json::node::{Form, Node, Props, TypeSet, node};
+use crate::json::pattern::{COMPARE_MATCH_STEPS_MAX, Pattern};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,6 +56,12 @@ enum Kind<'s> {
 impl Solver<'_> {
     pub(super) fn object(&mut self, literals: &[Goal], location: &[Goal]) -> Found {
         let Some(mut shape) = Shape::gather(literals) else { return Found::No };
+        if !self.can_match_names(&shape) {
+            return Found::Unsure(
+                "a property name takes too long to match against a pattern",
+                None,
+            );
+        }
         if self.lenient {
             shape.writer_declares = self.declared(location, Side::Writer);
             shape.reader_declares = self.declared(location, Side::Reader);
@@ -71,6 +78,17 @@ impl Solver<'_> {
         }
         let mut placed = Placed::new();
         self.place_property(&shape, 0, &mut placed, literals)
+    }
+
+    /// Returns whether every pattern that backtracks decides every spelled name within its limit.
+    fn can_match_names(&mut self, shape: &Shape<'_>) -> bool {
+        shape.patterns.iter().filter(|pattern| pattern.backtracks()).all(|pattern| {
+            shape.spelled.iter().all(|name| {
+                let mut left = COMPARE_MATCH_STEPS_MAX;
+                let found = pattern.is_match(name, &mut left);
+                self.spend((COMPARE_MATCH_STEPS_MAX - left) / GLANCES_PER_STEP) && found.is_some()
+            })
+        })
     }
 
     /// Gives need number `at` a property, in every way, then fills the object.
@@ -196,6 +214,9 @@ impl Solver<'_> {
         placed: &mut Placed,
         literals: &[Goal],
     ) -> Found {
+        if matches!(need, Need::Breaks(props, _) if shape.keeps_unspelled(props)) {
+            return Found::No;
+        }
         if shape.patterns.len() > PATTERNS_MAX {
             return Found::Unsure("too many patterns of property names to compare", None);
         }
@@ -509,6 +530,15 @@ impl<'n> Shape<'n> {
         self.boxes.iter().any(|(known, _)| match known.named(name) {
             Some(inner) => inner.id == wanted.id,
             None => known.patterns.is_empty() && known.rest.id == wanted.id,
+        })
+    }
+
+    /// Returns whether some box asks the same of names without a spelling as `props` does.
+    fn keeps_unspelled(&self, props: &Props) -> bool {
+        let key = |(pattern, inner): &(Pattern, Node)| (Arc::clone(&pattern.text), inner.id);
+        self.boxes.iter().any(|(known, _)| {
+            known.rest.id == props.rest.id
+                && known.patterns.iter().map(key).eq(props.patterns.iter().map(key))
         })
     }
 

@@ -1,7 +1,8 @@
 //! Values without parts: numbers and strings.
 
-use super::{Found, Goal, Solver, TOO_MUCH_WHY, better};
-use crate::json::node::{Form, Pattern};
+use super::{Found, Goal, Solver, TOO_MUCH, TOO_MUCH_WHY, better};
+use crate::json::node::Form;
+use crate::json::pattern::Pattern;
 use crate::json::ratio::Ratio;
 use crate::json::regular::{Search, Wanted, search};
 use serde_json::Value;
@@ -9,6 +10,8 @@ use std::collections::BTreeSet;
 
 /// Candidates that are tried before a search is given up.
 const TRIES_MAX: u64 = 600;
+/// Strings that are tried where the automata only approximate the patterns.
+const STRING_TRIES_MAX: usize = 8;
 /// Longest string that is written out as a witness.
 const STRING_LEN_MAX: u64 = 2_000;
 
@@ -195,25 +198,31 @@ impl Solver<'_> {
         if matching.is_empty() && not_matching.is_empty() {
             return plain_string(min, max, &excluded);
         }
-        let wanted = Wanted {
-            matching: &matching,
-            not_matching: &not_matching,
-            len_min: min,
-            len_max: max,
-            excluded: &excluded,
-        };
-        self.spend(500);
-        match search(&wanted) {
-            Search::Found(text) => {
-                let value = Value::String(text);
-                match self.meets(&value, literals) {
-                    Some(true) => Found::Yes(value),
-                    _ => Found::Unsure("the patterns could not be compared", Some(value)),
-                }
+        for attempt in 0..STRING_TRIES_MAX {
+            let wanted = Wanted {
+                matching: &matching,
+                not_matching: &not_matching,
+                len_min: min,
+                len_max: max,
+                excluded: &excluded,
+                punctuation_first: attempt % 2 == 1,
+            };
+            if !self.spend(100 * (matching.len() + not_matching.len()) as u64) {
+                return TOO_MUCH;
             }
-            Search::Empty => Found::No,
-            Search::Undecided => Found::Unsure("the patterns could not be compared", None),
+            let text = match search(&wanted, &mut self.work_left) {
+                Search::Found(text) => text,
+                Search::Empty => return Found::No,
+                Search::Undecided => break,
+            };
+            let value = Value::String(text.clone());
+            match self.meets(&value, literals) {
+                Some(true) => return Found::Yes(value),
+                Some(false) => excluded.insert(text),
+                None => return Found::Unsure("the patterns could not be compared", Some(value)),
+            };
         }
+        Found::Unsure("the patterns could not be compared", None)
     }
 }
 

@@ -1,0 +1,224 @@
+//! Brings `unevaluatedProperties` into the algebra by listing what its sibling keywords evaluate.
+//!
+//! A property that an unconditional subschema (`allOf`, `$ref`) declares is always evaluated. One that
+//! a conditional subschema (`anyOf`, `oneOf`, `if`, `dependentSchemas`) declares is evaluated when that
+//! condition holds. Any other has to meet the keyword's own schema.
+
+use super::{Compiler, DEPTH_MAX, step};
+use crate::error::SchemaError;
+use crate::json::documents::Place;
+use crate::json::node::{Form, Node, Props, all, any, node, not, truth};
+use crate::json::pattern::Pattern;
+use danube_core::schema::SchemaType;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Most subschemas and properties that are visited for all such keywords of one definition.
+const STEPS_MAX: usize = 200_000;
+
+/// Most subschemas and properties that the validator compiles for all `unevaluated*` keywords.
+const EXPANDED_MAX: usize = 100_000;
+
+/// What the subschemas at one value evaluate. A condition is a node; `true` means always.
+#[derive(Default)]
+struct Evaluated {
+    /// For each name, its conditions by node id.
+    names: BTreeMap<String, BTreeMap<u128, Node>>,
+    patterns: Vec<(Pattern, Node)>,
+    /// The conditions under which every property is evaluated.
+    everything: Vec<Node>,
+}
+
+impl Compiler<'_> {
+    /// Returns the form of `unevaluatedProperties: inner` at `place`, beside the compiled `siblings`.
+    pub(super) fn unevaluated_properties(
+        &mut self,
+        place: &Place,
+        siblings: &[(String, Node)],
+        inner: Node,
+    ) -> Result<Form, SchemaError> {
+        let Some(evaluated) = self.evaluated(place) else {
+            let keyword = format!("unevaluatedProperties at {place:?} in {:x}", self.salt);
+            return Ok(Form::Opaque { keyword, inner: vec![inner], children: true });
+        };
+        if self.keys.is_empty() {
+            // The validator compiles these once more for each such keyword.
+            let mut patterns = evaluated.patterns.iter();
+            patterns.try_for_each(|(pattern, _)| self.patterns.count_name_pattern(pattern))?;
+        }
+        if evaluated.patterns.iter().all(|(pattern, when)| is_true(when) && !pattern.backtracks()) {
+            return Ok(Form::Unevaluated { model: evaluated.model(&inner), inner });
+        }
+        let keyword = format!(
+            "unevaluatedProperties in {:x} as {:x} with {:?}",
+            all(siblings.to_vec()).id,
+            evaluated.model(&inner).id,
+            evaluated.patterns.iter().map(|(_, condition)| condition.id).collect::<Vec<_>>(),
+        );
+        Ok(Form::Opaque { keyword, inner: vec![inner], children: true })
+    }
+
+    /// Counts what the validator compiles for an `unevaluated*` keyword at `place`: every subschema of
+    /// the same value, once for each path to it.
+    pub(super) fn count_expansion(&mut self, place: &Place) -> Result<(), SchemaError> {
+        if self.keys.is_empty() {
+            self.expanded = self.expansion(place, 0).saturating_add(self.expanded);
+        }
+        let what =
+            "the number of subschemas beside its `unevaluated*` keywords, references written out,";
+        self.origin.limit(SchemaType::JsonSchema, what, self.expanded, EXPANDED_MAX)
+    }
+
+    fn expansion(&mut self, place: &Place, depth: usize) -> usize {
+        if let Some(known) = self.expansions.get(place) {
+            return *known;
+        }
+        let Some(object) = self.documents.value(place).and_then(Value::as_object) else { return 1 };
+        if depth > DEPTH_MAX {
+            return usize::MAX;
+        }
+        // A cycle is reported by the compiler.
+        self.expansions.insert(place.clone(), 1);
+        let (mut size, mut inner) = (1_usize, Vec::new());
+        for (keyword, value) in object {
+            let here = step(place, keyword);
+            match (keyword.as_str(), value) {
+                ("$ref" | "$dynamicRef", Value::String(to)) => {
+                    inner.extend(self.documents.resolve(place, to));
+                }
+                ("allOf" | "anyOf" | "oneOf", Value::Array(listed)) => {
+                    inner.extend((0..listed.len()).map(|at| step(&here, &at.to_string())));
+                }
+                ("dependentSchemas", Value::Object(schemas)) => {
+                    inner.extend(schemas.keys().map(|name| step(&here, name)));
+                }
+                ("if" | "then" | "else", _) => inner.push(here),
+                ("properties" | "patternProperties", Value::Object(schemas)) => {
+                    size += schemas.len()
+                }
+                _ => {}
+            }
+        }
+        let size =
+            inner.iter().map(|at| self.expansion(at, depth + 1)).fold(size, usize::saturating_add);
+        self.expansions.insert(place.clone(), size);
+        size
+    }
+
+    /// Returns `None` where a dynamic reference, a cycle or the step limit hides a subschema.
+    fn evaluated(&mut self, top: &Place) -> Option<Evaluated> {
+        let mut evaluated = Evaluated::default();
+        let mut visited = BTreeSet::new();
+        let mut pending = vec![(top.clone(), truth(true))];
+        while let Some((place, condition)) = pending.pop() {
+            let Some(object) = self.documents.value(&place)?.as_object() else { continue };
+            if !visited.insert((place.clone(), condition.id)) {
+                continue;
+            }
+            let keys = |keyword: &str| {
+                object
+                    .get(keyword)
+                    .and_then(Value::as_object)
+                    .into_iter()
+                    .flat_map(|map| map.keys())
+            };
+            let len =
+                |keyword: &str| object.get(keyword).and_then(Value::as_array).map_or(0, Vec::len);
+            self.evaluation_steps +=
+                1 + keys("properties").count() + keys("patternProperties").count();
+            self.evaluation_steps += len("allOf") + len("anyOf") + len("oneOf");
+            let is_dynamic =
+                object.contains_key("$dynamicRef") || object.contains_key("$recursiveRef");
+            if self.evaluation_steps > STEPS_MAX || is_dynamic {
+                return None;
+            }
+            if let Some(reference) = object.get("$ref") {
+                pending.push((
+                    self.documents.resolve(&place, reference.as_str()?)?,
+                    condition.clone(),
+                ));
+                if self.draft(&place).is_old() {
+                    continue;
+                }
+            }
+            for name in keys("properties") {
+                let conditions = evaluated.names.entry(name.clone()).or_default();
+                conditions.insert(condition.id, condition.clone());
+            }
+            for text in keys("patternProperties") {
+                let pattern = self.patterns.get(text, &place.pointer).ok()?;
+                evaluated.patterns.push((pattern, condition.clone()));
+            }
+            if object.contains_key("additionalProperties")
+                || place != *top && object.contains_key("unevaluatedProperties")
+            {
+                evaluated.everything.push(condition.clone());
+            }
+            let mut under = |place: Place, further: Node| {
+                let both = vec![(String::new(), condition.clone()), (String::new(), further)];
+                pending.push((place, all(both)));
+            };
+            for keyword in ["anyOf", "oneOf"] {
+                for at in 0..len(keyword) {
+                    let branch = step(&step(&place, keyword), &at.to_string());
+                    let holds = self.conditions.get(&branch)?.clone();
+                    under(branch, holds);
+                }
+            }
+            for name in keys("dependentSchemas") {
+                let dependent = step(&step(&place, "dependentSchemas"), name);
+                under(dependent, node(Form::Required(name.clone())));
+            }
+            if object.contains_key("if") {
+                let holds = self.conditions.get(&step(&place, "if"))?;
+                for (keyword, when) in
+                    [("if", holds), ("then", holds), ("else", &not(holds.clone()))]
+                {
+                    if object.contains_key(keyword) {
+                        under(step(&place, keyword), when.clone());
+                    }
+                }
+            }
+            let all_of = (0..len("allOf")).map(|at| step(&step(&place, "allOf"), &at.to_string()));
+            pending.extend(all_of.map(|part| (part, condition.clone())));
+        }
+        Some(evaluated)
+    }
+}
+
+impl Evaluated {
+    /// Returns what the keyword demands, if every pattern is unconditional and does not backtrack.
+    fn model(&self, inner: &Node) -> Node {
+        let properties = |names: Vec<&String>, of: &Node, patterns, rest: &Node| {
+            let named = names.into_iter().map(|name| (name.clone(), of.clone())).collect();
+            node(Form::Props(Props { named, patterns, rest: rest.clone() }))
+        };
+        let anything = truth(true);
+        let patterns = self.patterns.iter().map(|(pattern, _)| (pattern.clone(), anything.clone()));
+        let mut demands =
+            vec![properties(self.names.keys().collect(), &anything, patterns.collect(), inner)];
+        // Names with the same conditions share one demand.
+        let mut groups: BTreeMap<Vec<u128>, Vec<&String>> = BTreeMap::new();
+        for (name, conditions) in &self.names {
+            let is_always = conditions.values().any(is_true)
+                || self.patterns.iter().any(|(pattern, _)| pattern.matches_name(name));
+            if !is_always {
+                groups.entry(conditions.keys().copied().collect()).or_default().push(name);
+            }
+        }
+        for names in groups.into_values() {
+            let mut alternatives: Vec<Node> = self.names[names[0]].values().cloned().collect();
+            alternatives.push(properties(names, inner, Vec::new(), &anything));
+            demands.push(any(alternatives));
+        }
+        let demanded = all(demands.into_iter().map(|demand| (String::new(), demand)).collect());
+        match self.everything.as_slice() {
+            [] => demanded,
+            conditions => any(conditions.iter().cloned().chain([demanded]).collect()),
+        }
+    }
+}
+
+fn is_true(condition: &Node) -> bool {
+    matches!(condition.form, Form::True)
+}

@@ -1,0 +1,107 @@
+//! A cheap proof that two schemas share no value: their types differ, their `enum` or `const` values
+//! do, or a required property tells them apart, as in a tagged union.
+
+use super::node::{Form, Node, TypeSet};
+use super::text;
+use crate::fingerprint::short;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Most nodes that are read for one outline, and most values or properties that it keeps.
+const OUTLINE_LEN_MAX: usize = 256;
+
+type Targets<'a> = [&'a BTreeMap<u128, Node>];
+
+/// Facts that hold for every value of a schema.
+struct Outline {
+    types: TypeSet,
+    /// Digests of all values, if they are listed.
+    values: Option<BTreeSet<u128>>,
+    required: BTreeSet<String>,
+    /// `Form::Props` nodes that apply.
+    properties: Vec<Node>,
+}
+
+/// Outlines by node id.
+#[derive(Default)]
+pub(super) struct Outlines(BTreeMap<u128, Arc<Outline>>);
+
+impl Outlines {
+    /// Returns the types that a value of both `a` and `b` can have, or more.
+    pub(super) fn overlap(&mut self, a: &Node, b: &Node, targets: &Targets<'_>) -> TypeSet {
+        let (a, b) = (self.of(a, targets), self.of(b, targets));
+        let types = shared_types(&a, &b);
+        if types.and(TypeSet::OBJECT).is_empty() {
+            return types;
+        }
+        let mut required = a.required.union(&b.required);
+        let is_tagged = required.any(|name| {
+            let (ours, theirs) =
+                (self.property(&a, name, targets), self.property(&b, name, targets));
+            ours.iter().chain(&theirs).any(|outline| outline.types.is_empty())
+                || ours.iter().any(|a| theirs.iter().any(|b| shared_types(a, b).is_empty()))
+        });
+        if is_tagged { types.and(TypeSet::OBJECT.not()) } else { types }
+    }
+
+    /// Returns the outlines of schemas that property `name` has to meet.
+    fn property(&mut self, of: &Outline, name: &str, targets: &Targets<'_>) -> Vec<Arc<Outline>> {
+        let schemas = of.properties.iter().filter_map(|node| match &node.form {
+            Form::Props(props) => {
+                props.named(name).or_else(|| props.patterns.is_empty().then_some(&props.rest))
+            }
+            _ => None,
+        });
+        schemas.take(4).map(|schema| self.of(schema, targets)).collect()
+    }
+
+    fn of(&mut self, node: &Node, targets: &Targets<'_>) -> Arc<Outline> {
+        Arc::clone(self.0.entry(node.id).or_insert_with(|| Arc::new(outline(node, targets))))
+    }
+}
+
+fn shared_types(a: &Outline, b: &Outline) -> TypeSet {
+    match (&a.values, &b.values) {
+        (Some(ours), Some(theirs)) if ours.is_disjoint(theirs) => TypeSet(0),
+        _ => a.types.and(b.types),
+    }
+}
+
+fn outline(root: &Node, targets: &Targets<'_>) -> Outline {
+    let (required, properties) = (BTreeSet::new(), Vec::new());
+    let mut outline = Outline { types: TypeSet::ALL, values: None, required, properties };
+    let mut pending = vec![root];
+    for _ in 0..OUTLINE_LEN_MAX {
+        let Some(node) = pending.pop() else { break };
+        match &node.form {
+            Form::False => outline.types = TypeSet(0),
+            Form::All(parts) => {
+                pending.extend(parts.iter().take(OUTLINE_LEN_MAX).rev().map(|(_, part)| part));
+            }
+            Form::Ref(key) => pending.extend(targets.iter().find_map(|table| table.get(key))),
+            Form::Types(types) => outline.types = outline.types.and(*types),
+            Form::Values(values) if values.len() <= OUTLINE_LEN_MAX => {
+                let types = values.iter().map(TypeSet::of).fold(TypeSet(0), TypeSet::or);
+                outline.types = outline.types.and(types);
+                // A large number has two spellings, with and without an exponent.
+                if values.iter().all(is_spelled_one_way) {
+                    let digests = values.iter().map(|value| short(text::sorted(value).as_bytes()));
+                    outline.values = Some(digests.collect());
+                }
+            }
+            Form::Required(name) => {
+                outline.required.insert(name.clone());
+            }
+            Form::Props(_) => outline.properties.push(node.clone()),
+            _ => {}
+        }
+    }
+    outline
+}
+
+fn is_spelled_one_way(value: &serde_json::Value) -> bool {
+    value.is_string()
+        || value.is_boolean()
+        || value.is_null()
+        || value.as_i64().is_some_and(|number| i32::try_from(number).is_ok())
+}

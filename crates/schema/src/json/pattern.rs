@@ -1,0 +1,300 @@
+//! The regular expressions of a JSON Schema: each is compiled once, within a budget for the whole
+//! definition.
+//!
+//! A pattern runs as an automaton, in linear time, if it is regular and the automaton fits the
+//! budget. Any other runs on the matcher in `backtrack`, which is small and counts its steps.
+
+mod backtrack;
+#[cfg(test)]
+mod tests;
+mod translate;
+
+pub(crate) use translate::translate;
+
+use crate::error::{SchemaError, excerpt};
+use crate::limits::Origin;
+use backtrack::{Classes, Program};
+use danube_core::schema::SchemaType;
+use fancy_regex::Expr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Largest automaton of one pattern, in bytes.
+pub(crate) const AUTOMATON_LEN_MAX: usize = 1 << 20;
+/// Estimated bytes of all automata of one definition. Further patterns use the backtracking matcher.
+const AUTOMATA_LEN_MAX: usize = 8 << 20;
+/// Estimated bytes of the patterns of `patternProperties`, which the validator compiles itself.
+const NAME_PATTERNS_LEN_MAX: usize = 8 << 20;
+/// Estimated bytes of the distinct character classes of one definition.
+const CLASSES_LEN_MAX: usize = 32 << 20;
+/// Estimated bytes of the largest pattern that is compared with a different one.
+const COMPARED_LEN_MAX: usize = 4 << 20;
+/// Most distinct patterns in one definition.
+const PATTERNS_MAX: usize = 1_024;
+/// Most steps of one match on the backtracking matcher.
+pub(crate) const MATCH_STEPS_MAX: u64 = 5_000_000;
+/// Most steps of one such match while two schemas are compared.
+pub(crate) const COMPARE_MATCH_STEPS_MAX: u64 = 20_000;
+
+/// Estimated bytes of automaton for a Unicode property such as `\p{L}`.
+const PROPERTY_LEN: usize = 45_000;
+/// Estimated bytes of automaton for a class that spans all of UTF-8, such as `.` or `[^a]`.
+const WIDE_CLASS_LEN: usize = 1_000;
+/// Estimated bytes of automaton for one byte of pattern text.
+const LITERAL_LEN: usize = 32;
+
+/// A compiled pattern; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Pattern {
+    pub(crate) text: Arc<str>,
+    compiled: Arc<Compiled>,
+}
+
+struct Compiled {
+    engine: Engine,
+    estimated_len: usize,
+    regular: Regular,
+}
+
+enum Engine {
+    Automaton(regex::Regex),
+    Backtracking(Program),
+}
+
+/// A regular expression in Rust syntax that matches every string that its pattern matches.
+pub(crate) struct Regular {
+    pub(crate) syntax: String,
+    /// It matches no other string.
+    pub(crate) is_exact: bool,
+}
+
+impl Pattern {
+    /// Searches `text` and subtracts the steps taken. Returns `None` when they run out.
+    pub(crate) fn is_match(&self, text: &str, steps_left: &mut u64) -> Option<bool> {
+        match &self.compiled.engine {
+            Engine::Automaton(regex) => {
+                *steps_left = steps_left.checked_sub(text.len() as u64 / 16)?;
+                Some(regex.is_match(text))
+            }
+            Engine::Backtracking(program) => {
+                let allowed = MATCH_STEPS_MAX.min(*steps_left);
+                let mut left = allowed;
+                let found = program.is_match(text, &mut left);
+                *steps_left -= allowed - left;
+                found
+            }
+        }
+    }
+
+    /// Matches a property name while schemas are compared. The caller has made sure that
+    /// [`COMPARE_MATCH_STEPS_MAX`] steps are enough for this name.
+    pub(crate) fn matches_name(&self, name: &str) -> bool {
+        match &self.compiled.engine {
+            Engine::Automaton(regex) => regex.is_match(name),
+            Engine::Backtracking(program) => {
+                program.is_match(name, &mut { COMPARE_MATCH_STEPS_MAX }) == Some(true)
+            }
+        }
+    }
+
+    pub(crate) fn backtracks(&self) -> bool {
+        matches!(self.compiled.engine, Engine::Backtracking(_))
+    }
+
+    /// Returns the form that comparisons work on, unless it is too large for them.
+    pub(crate) fn regular(&self) -> Option<&Regular> {
+        (self.compiled.estimated_len <= COMPARED_LEN_MAX).then_some(&self.compiled.regular)
+    }
+}
+
+/// The patterns of one definition.
+pub(crate) struct Patterns {
+    origin: Origin,
+    by_text: BTreeMap<String, Pattern>,
+    classes: Classes,
+    counted_classes: BTreeSet<(String, bool)>,
+    classes_len: usize,
+    automata_len: usize,
+    name_patterns: BTreeSet<Arc<str>>,
+    name_patterns_len: usize,
+}
+
+impl Patterns {
+    pub(crate) fn new(origin: Origin) -> Patterns {
+        Patterns {
+            origin,
+            by_text: BTreeMap::new(),
+            classes: Classes::new(),
+            counted_classes: BTreeSet::new(),
+            classes_len: 0,
+            automata_len: 0,
+            name_patterns: BTreeSet::new(),
+            name_patterns_len: 0,
+        }
+    }
+
+    /// Returns the compiled pattern. `pointer` is its location, for errors.
+    pub(crate) fn get(&mut self, text: &str, pointer: &str) -> Result<Pattern, SchemaError> {
+        if let Some(pattern) = self.by_text.get(text) {
+            return Ok(pattern.clone());
+        }
+        self.limit("its number of patterns", self.by_text.len() + 1, PATTERNS_MAX)?;
+        let invalid = |why: String| {
+            let why = format!("pattern `{}` is not valid: {why}", excerpt(text));
+            SchemaError::invalid(SchemaType::JsonSchema, format!("#{pointer}"), why)
+        };
+        let syntax = translate(text).map_err(invalid)?;
+        let expr =
+            Expr::parse_tree(&syntax).map(|tree| tree.expr).map_err(|error| error.to_string());
+        let classes_len = match &expr {
+            Ok(expr) => self.new_classes_len(expr),
+            Err(_) => class_len(&syntax, false),
+        };
+        self.classes_len = self.classes_len.saturating_add(classes_len);
+        let what = "the estimated size of its character classes in bytes";
+        self.limit(what, self.classes_len, CLASSES_LEN_MAX)?;
+        let compiled = Arc::new(self.compile(syntax, expr).map_err(invalid)?);
+        let pattern = Pattern { text: text.into(), compiled };
+        self.by_text.insert(text.to_owned(), pattern.clone());
+        Ok(pattern)
+    }
+
+    /// Returns the compiled key of `patternProperties`.
+    pub(crate) fn get_for_names(
+        &mut self,
+        text: &str,
+        pointer: &str,
+    ) -> Result<Pattern, SchemaError> {
+        let pattern = self.get(text, pointer)?;
+        if self.name_patterns.insert(Arc::clone(&pattern.text)) {
+            self.count_name_pattern(&pattern)?;
+        }
+        Ok(pattern)
+    }
+
+    /// Counts one more copy of `pattern` that the validator compiles.
+    pub(crate) fn count_name_pattern(&mut self, pattern: &Pattern) -> Result<(), SchemaError> {
+        self.name_patterns_len =
+            self.name_patterns_len.saturating_add(pattern.compiled.estimated_len);
+        let what = "the estimated size of its compiled `patternProperties` in bytes";
+        self.limit(what, self.name_patterns_len, NAME_PATTERNS_LEN_MAX)
+    }
+
+    /// Returns whether a key of `patternProperties` has look-around or a back-reference.
+    pub(crate) fn has_irregular_names(&self) -> bool {
+        let mut names = self.name_patterns.iter().filter_map(|text| self.by_text.get(&**text));
+        names.any(|pattern| !pattern.compiled.regular.is_exact)
+    }
+
+    fn limit(&self, what: &'static str, got: usize, max: usize) -> Result<(), SchemaError> {
+        self.origin.limit(SchemaType::JsonSchema, what, got, max)
+    }
+
+    fn new_classes_len(&mut self, expr: &Expr) -> usize {
+        match expr {
+            Expr::Delegate { inner, casei }
+                if self.counted_classes.insert((inner.clone(), *casei)) =>
+            {
+                class_len(inner, *casei)
+            }
+            _ => expr.children_iter().map(|child| self.new_classes_len(child)).sum(),
+        }
+    }
+
+    fn compile(&mut self, syntax: String, expr: Result<Expr, String>) -> Result<Compiled, String> {
+        let estimated_len = expr.as_ref().map_or(AUTOMATON_LEN_MAX, automaton_len);
+        let is_irregular =
+            |expr: &Expr| matches!(expr, Expr::LookAround(..) | Expr::Backref { .. });
+        if let Ok(expr) = &expr
+            && (is_irregular(expr) || expr.has_descendant(is_irregular))
+        {
+            let engine = Engine::Backtracking(Program::compile(expr, &mut self.classes)?);
+            let regular = Regular { syntax: without_look_around(expr), is_exact: false };
+            return Ok(Compiled { engine, estimated_len, regular });
+        }
+        let fits = estimated_len <= AUTOMATON_LEN_MAX
+            && self.automata_len.saturating_add(estimated_len) <= AUTOMATA_LEN_MAX;
+        let program = |classes: &mut Classes| {
+            expr.as_ref().map_err(Clone::clone).and_then(|expr| Program::compile(expr, classes))
+        };
+        let engine = if fits {
+            match self.automaton(&syntax, estimated_len) {
+                Err(regex::Error::CompiledTooBig(_)) => {
+                    self.automata_len += AUTOMATON_LEN_MAX;
+                    Engine::Backtracking(program(&mut self.classes)?)
+                }
+                built => built.map_err(|error| expr.clone().err().unwrap_or(last_line(&error)))?,
+            }
+        } else {
+            match program(&mut self.classes) {
+                // A stored pattern may have syntax that only the `regex` crate knows.
+                Err(_) if self.origin == Origin::Stored => {
+                    self.automaton(&syntax, estimated_len).map_err(|error| last_line(&error))?
+                }
+                program => Engine::Backtracking(program?),
+            }
+        };
+        Ok(Compiled { engine, estimated_len, regular: Regular { syntax, is_exact: true } })
+    }
+
+    fn automaton(&mut self, syntax: &str, estimated_len: usize) -> Result<Engine, regex::Error> {
+        self.automata_len = self.automata_len.saturating_add(estimated_len);
+        regex::RegexBuilder::new(syntax)
+            .size_limit(AUTOMATON_LEN_MAX)
+            .dfa_size_limit(AUTOMATON_LEN_MAX)
+            .build()
+            .map(Engine::Automaton)
+    }
+}
+
+/// Returns the last line of a regex error; the lines before it repeat the whole pattern.
+fn last_line(error: &dyn std::error::Error) -> String {
+    let text = error.to_string();
+    text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
+}
+
+/// Estimates the bytes of the automaton for `expr` without building it.
+fn automaton_len(expr: &Expr) -> usize {
+    match expr {
+        Expr::Any { .. } => WIDE_CLASS_LEN,
+        Expr::Delegate { inner, casei } => class_len(inner, *casei),
+        Expr::Repeat { child, lo, hi, .. } => {
+            let copies = if *hi == usize::MAX { *lo } else { *hi };
+            automaton_len(child).saturating_mul(copies.max(1))
+        }
+        _ => expr.children_iter().map(automaton_len).fold(LITERAL_LEN, usize::saturating_add),
+    }
+}
+
+fn class_len(class: &str, case_insensitive: bool) -> usize {
+    let is_wide = class.contains("[^") || class.contains(r"\x{") || !class.is_ascii();
+    // Folding the case of a wide class takes about as long as compiling a property.
+    let properties = class.matches(r"\p").count()
+        + class.matches(r"\P").count()
+        + usize::from(is_wide && case_insensitive);
+    properties * PROPERTY_LEN + usize::from(is_wide) * WIDE_CLASS_LEN + class.len() * LITERAL_LEN
+}
+
+/// Returns a regular expression that matches at least what `expr` matches.
+fn without_look_around(expr: &Expr) -> String {
+    let each = |parts: &[Expr]| parts.iter().map(without_look_around).collect::<Vec<_>>();
+    match expr {
+        Expr::Any { .. }
+        | Expr::Literal { .. }
+        | Expr::Delegate { .. }
+        | Expr::Assertion(fancy_regex::Assertion::StartText | fancy_regex::Assertion::EndText) => {
+            let mut syntax = String::new();
+            expr.to_str(&mut syntax, 0);
+            syntax
+        }
+        Expr::Concat(parts) => each(parts).concat(),
+        Expr::Alt(parts) => format!("(?:{})", each(parts).join("|")),
+        Expr::Group(inner) => without_look_around(inner),
+        Expr::Repeat { child, lo, hi, .. } => {
+            let hi = if *hi == usize::MAX { String::new() } else { hi.to_string() };
+            format!("(?:{}){{{lo},{hi}}}", without_look_around(child))
+        }
+        Expr::Backref { .. } => "(?s:.*)".to_owned(),
+        _ => String::new(),
+    }
+}

@@ -1,0 +1,146 @@
+//! Goals with alternatives: which ones are already met, which alternatives remain, and in which order
+//! they are tried.
+
+use super::{Branch, Found, Goal, Solver, TOO_MUCH, TOO_MUCH_WHY, better};
+use crate::json::node::{Form, Node, TypeSet, node, not};
+
+/// Pairs of schemas that are checked for overlap in the time of one step.
+const PAIRS_PER_STEP: usize = 8;
+
+/// A goal of which one alternative has to hold.
+#[derive(Clone)]
+pub(super) struct Choice {
+    goal: Goal,
+    /// The alternatives that have not been ruled out; `None` until they are first needed.
+    alternatives: Option<Vec<Goal>>,
+}
+
+impl Choice {
+    pub(super) fn new(goal: Goal) -> Choice {
+        Choice { goal, alternatives: None }
+    }
+
+    fn len(&self) -> usize {
+        self.alternatives.as_ref().map_or(usize::MAX, Vec::len)
+    }
+}
+
+impl Solver<'_> {
+    /// Works on the choices that are left. An alternative that already fails with what is certain,
+    /// other choices left aside, fails with them too.
+    pub(super) fn choose(&mut self, mut branch: Branch, location: &[Goal]) -> Found {
+        let mut choices = std::mem::take(&mut branch.choices);
+        choices.retain(|choice| !self.is_met(&choice.goal, &branch));
+        if choices.is_empty() {
+            return self.settle(&branch, location);
+        }
+        // What must not hold is the likeliest to have no alternative, which ends the search.
+        let mut order: Vec<usize> = (0..choices.len()).collect();
+        order.sort_by_key(|at| choices[*at].goal.positive);
+        let lookahead = choices.len() > 1;
+        let mut unsure = None;
+        for at in order {
+            let choice = &mut choices[at];
+            let known = choice.alternatives.take();
+            let Some(mut left) = known.or_else(|| self.alternatives(&choice.goal, branch.types))
+            else {
+                return TOO_MUCH;
+            };
+            left.retain(|alternative| {
+                branch.allows(alternative)
+                    && !(lookahead && self.fails(alternative, &branch, location, &mut unsure))
+            });
+            if left.is_empty() {
+                return Found::No;
+            }
+            choice.alternatives = Some(left);
+        }
+        // Choosing a branch of a union usually meets the goals that exclude other schemas, so it goes
+        // before them unless they leave no choice.
+        choices.sort_by_key(|choice| (choice.len() > 1, !choice.goal.positive, choice.len()));
+        let first = choices.remove(0);
+        let mut answer = Found::No;
+        for alternative in first.alternatives.unwrap_or_default() {
+            let mut next = branch.clone();
+            next.choices = choices.clone();
+            match self.expand(vec![alternative], next, location) {
+                Found::Yes(value) => return Found::Yes(value),
+                Found::Unsure(why, value) => answer = better(answer, why, value),
+                Found::No => {}
+            }
+            if self.work_left == 0 {
+                return better(answer, unsure.unwrap_or(TOO_MUCH_WHY), None);
+            }
+        }
+        answer
+    }
+
+    fn fails(
+        &mut self,
+        alternative: &Goal,
+        branch: &Branch,
+        location: &[Goal],
+        unsure: &mut Option<&'static str>,
+    ) -> bool {
+        let found = self.expand(vec![alternative.clone()], branch.clone(), location);
+        if let Found::Unsure(why, _) = found {
+            *unsure = Some(why);
+        }
+        found.is_no()
+    }
+
+    /// Returns whether `goal` excludes a schema that the value cannot be in anyway.
+    fn is_met(&mut self, goal: &Goal, branch: &Branch) -> bool {
+        !goal.positive
+            && self.spend((branch.within.len() / PAIRS_PER_STEP) as u64)
+            && branch.within.iter().any(|known| {
+                self.outlines.overlap(known, &goal.node, &self.targets).and(branch.types).is_empty()
+            })
+    }
+
+    /// Returns the alternatives of `goal` for a value of `types`, or `None` when the work runs out.
+    fn alternatives(&mut self, goal: &Goal, types: TypeSet) -> Option<Vec<Goal>> {
+        let part = |inner: &Node, positive: bool| Goal::new(inner, positive, goal.side);
+        let every = |nodes: Vec<Node>| {
+            let parts = nodes.into_iter().map(|inner| (String::new(), inner));
+            part(&node(Form::All(parts.collect())), true)
+        };
+        Some(match &goal.node.form {
+            Form::All(parts) => parts.iter().map(|(_, inner)| part(inner, false)).collect(),
+            Form::Any(nodes) => nodes.iter().map(|inner| part(inner, true)).collect(),
+            // Exactly one: each branch, without those that overlap it.
+            Form::One(nodes) if goal.positive => {
+                let mut conjunctions: Vec<Vec<Node>> =
+                    nodes.iter().map(|inner| vec![inner.clone()]).collect();
+                for (first, second) in self.overlapping(nodes, types)? {
+                    conjunctions[first].push(not(nodes[second].clone()));
+                    conjunctions[second].push(not(nodes[first].clone()));
+                }
+                conjunctions.into_iter().map(every).collect()
+            }
+            // Not exactly one: none, or some two.
+            Form::One(nodes) => {
+                let pairs = self.overlapping(nodes, types)?.into_iter();
+                let both = pairs.map(|(a, b)| every(vec![nodes[a].clone(), nodes[b].clone()]));
+                [part(&node(Form::Any(nodes.clone())), false)].into_iter().chain(both).collect()
+            }
+            _ => unreachable!("only intersections and unions are choices"),
+        })
+    }
+
+    /// Returns the indexes of the pairs that may share a value of `types`.
+    fn overlapping(&mut self, nodes: &[Node], types: TypeSet) -> Option<Vec<(usize, usize)>> {
+        let mut pairs = Vec::new();
+        for (first, a) in nodes.iter().enumerate() {
+            let before = pairs.len();
+            for (second, b) in nodes.iter().enumerate().skip(first + 1) {
+                if !self.outlines.overlap(a, b, &self.targets).and(types).is_empty() {
+                    pairs.push((first, second));
+                }
+            }
+            let work = (nodes.len() - first) / PAIRS_PER_STEP + pairs.len() - before;
+            self.spend(work as u64).then_some(())?;
+        }
+        Some(pairs)
+    }
+}
