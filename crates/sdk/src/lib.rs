@@ -63,6 +63,8 @@ pub use client::{Client, ClientBuilder};
 pub use consumer::{Ack, Consumer, ConsumerBuilder, Extension, Message, Position};
 pub use danube_core::FaultKind;
 pub use danube_core::task::{Keep, Priority};
+#[cfg(feature = "schemas")]
+pub use danube_schema::AvroJson;
 pub use error::Error;
 pub use message::{Attributes, MessageId, NewMessage};
 pub use producer::{Producer, ProducerBuilder, Receipt, Receipts, SchemaChoice};

@@ -105,6 +105,11 @@ impl NewMessage {
         self
     }
 
+    /// Returns whether a typed producer has encoded the payload by its schema.
+    pub(crate) fn is_encoded(&self) -> bool {
+        self.schema.is_some()
+    }
+
     /// Payload, routing key and attributes.
     pub(crate) fn into_parts(self) -> (Bytes, Option<String>, Vec<(String, String)>) {
         (self.payload, self.key, self.attributes)

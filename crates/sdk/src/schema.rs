@@ -9,6 +9,7 @@
 use crate::cluster::Cluster;
 use crate::error::Error;
 use bytes::Bytes;
+use danube_core::FaultKind;
 use danube_wire::proto::stream::get_schema_request::Which;
 use danube_wire::proto::stream::schemas_client::SchemasClient;
 use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse};
@@ -19,6 +20,8 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
+#[cfg(feature = "schemas")]
+mod by_type;
 #[cfg(feature = "schemas")]
 mod codec;
 #[cfg(not(feature = "schemas"))]
@@ -88,6 +91,8 @@ impl Schema {
     }
 
     /// The payload that a value is: a datum of Avro, a message of Protobuf, a checked JSON text.
+    /// An Avro logical type takes its natural form (`"12.50"`, `"2026-03-01"`); a date, time or
+    /// timestamp also takes its underlying number.
     ///
     /// # Errors
     /// [`Error::Payload`], with what does not fit and where.
@@ -104,7 +109,9 @@ impl Schema {
         self.codec.encode(value).map_err(|why| Error::Payload { of: of(), doing: "written", why })
     }
 
-    /// The value that a payload is, after it was found to be what the schema says.
+    /// The value that a payload is, after it was found to be what the schema says. An Avro date, time or
+    /// timestamp is text for a type that asks for text, and its underlying number for any other. A
+    /// decimal, UUID or duration is in its natural form.
     ///
     /// # Errors
     /// [`Error::Payload`], with what does not fit and where.
@@ -119,6 +126,75 @@ impl Schema {
     pub fn decode<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T, Error> {
         let of = || self.to_string();
         self.codec.decode(payload).map_err(|why| Error::Payload { of: of(), doing: "read", why })
+    }
+
+    /// Checks that `payload` fits. Without the feature `schemas` every payload does.
+    ///
+    /// # Errors
+    /// [`Error::Payload`], with what does not fit and where.
+    ///
+    /// ```no_run
+    /// # fn example(schema: &danube_sdk::Schema) -> Result<(), danube_sdk::Error> {
+    /// schema.validate(br#"{"id": 7}"#)?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn validate(&self, payload: &[u8]) -> Result<(), Error> {
+        let of = || self.to_string();
+        self.codec.validate(payload).map_err(|why| Error::Payload { of: of(), doing: "read", why })
+    }
+
+    /// Refuses a payload that does not fit with the kind of error that the broker would give.
+    pub(crate) fn admit(&self, topic: &str, payload: &[u8]) -> Result<(), Error> {
+        self.codec.validate(payload).map_err(|why| {
+            let doing = format!("message for topic `{topic}`");
+            Error::refused(FaultKind::Invalid, &doing, format!("it does not fit {self}: {why}"))
+        })
+    }
+}
+
+#[cfg(feature = "schemas")]
+impl Schema {
+    /// Encodes as [`encode`](Self::encode) does, with Avro values in the given form.
+    ///
+    /// # Errors
+    /// [`Error::Payload`], with what does not fit and where.
+    ///
+    /// ```no_run
+    /// # fn example(schema: &danube_sdk::Schema) -> Result<(), danube_sdk::Error> {
+    /// let payload = schema.encode_as("\u{4}\u{e2}", danube_sdk::AvroJson::Spec)?;
+    /// # let _ = payload;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn encode_as<T: Serialize + ?Sized>(
+        &self,
+        value: &T,
+        form: crate::AvroJson,
+    ) -> Result<Bytes, Error> {
+        let encoded = self.codec.encode_as(value, form);
+        encoded.map_err(|why| Error::Payload { of: self.to_string(), doing: "written", why })
+    }
+
+    /// Decodes as [`decode`](Self::decode) does, with every Avro value in the given form.
+    ///
+    /// # Errors
+    /// [`Error::Payload`], with what does not fit and where.
+    ///
+    /// ```no_run
+    /// # fn example(schema: &danube_sdk::Schema, payload: &[u8]) -> Result<(), danube_sdk::Error> {
+    /// let shown: serde_json::Value = schema.decode_as(payload, danube_sdk::AvroJson::Natural)?;
+    /// # let _ = shown;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn decode_as<T: DeserializeOwned>(
+        &self,
+        payload: &[u8],
+        form: crate::AvroJson,
+    ) -> Result<T, Error> {
+        let decoded = self.codec.decode_as(payload, form);
+        decoded.map_err(|why| Error::Payload { of: self.to_string(), doing: "read", why })
     }
 }
 

@@ -10,7 +10,7 @@ use danube_wire::proto::stream::{Delivery, SchemaReference, schema_reference::Ve
 use futures::future::try_join_all;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -82,6 +82,7 @@ pub struct ProducerBuilder {
     exclusive: bool,
     delivery: Delivery,
     schema: Option<SchemaReference>,
+    validate_payloads: bool,
     limits: Limits,
 }
 
@@ -96,6 +97,7 @@ impl ProducerBuilder {
             exclusive: false,
             delivery: Delivery::Unspecified,
             schema: None,
+            validate_payloads: true,
             limits: Limits {
                 batch_messages_max: BATCH_MESSAGES_DEFAULT,
                 batch_bytes_max: BATCH_BYTES_DEFAULT,
@@ -138,9 +140,17 @@ impl ProducerBuilder {
         self
     }
 
-    /// Messages have this schema; the broker checks them as the topic's policy says.
+    /// Messages have this schema. The producer checks each payload against it, and the broker checks
+    /// as the topic's policy says.
     pub fn schema(mut self, schema: SchemaChoice) -> ProducerBuilder {
         self.schema = Some(schema.0);
+        self
+    }
+
+    /// Sets whether the producer checks payloads against the schema that it names; it does when not
+    /// set. The check is skipped where the producer has no right to read the schema.
+    pub fn validate_payloads(mut self, validate: bool) -> ProducerBuilder {
+        self.validate_payloads = validate;
         self
     }
 
@@ -207,13 +217,24 @@ impl ProducerBuilder {
             opened.push(receiver);
         }
         // Made before the wait, so that lanes are let go if one of them cannot be opened.
+        let validates =
+            cfg!(feature = "schemas") && self.validate_payloads && self.schema.is_some();
+        let validates = AtomicBool::new(validates);
         let (topic, cluster) = (self.topic, self.cluster);
-        let producer =
-            Producer { topic, cluster, lanes: lanes.into(), turn: AtomicUsize::new(0), tasks };
+        let producer = Producer {
+            topic,
+            cluster,
+            lanes: lanes.into(),
+            turn: AtomicUsize::new(0),
+            tasks,
+            validates,
+        };
         let closed = |_| Error::Closed { who: format!("topic `{}`", producer.topic) };
         for answer in try_join_all(opened).await.map_err(closed)? {
             answer?;
         }
+        // Fetched now, so that publishing does not wait for the registry.
+        producer.schema_to_check().await;
         Ok(producer)
     }
 

@@ -33,7 +33,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use smallvec::SmallVec;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// Publishes to one topic, to all its partitions.
 ///
@@ -46,6 +46,8 @@ pub struct Producer {
     cluster: Arc<Cluster>,
     lanes: SmallVec<[Arc<Lane>; 1]>,
     turn: AtomicUsize,
+    /// Whether payloads are checked against the schema that the producer named.
+    validates: AtomicBool,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
@@ -73,6 +75,11 @@ impl Producer {
         payload: impl AsRef<[u8]>,
         attributes: Option<Attributes>,
     ) -> Result<MessageId, Error> {
+        if self.validates()
+            && let Some(schema) = Box::pin(self.schema_to_check()).await
+        {
+            schema.admit(&self.topic, payload.as_ref())?;
+        }
         let mut attributes: Vec<_> = attributes.into_iter().flatten().collect();
         trace_context::inject(&mut attributes);
         let message = Message {
@@ -106,7 +113,8 @@ impl Producer {
     /// Waits only when the broker lets no more be under way.
     ///
     /// # Errors
-    /// The message is too large, the producer is over, or there was no room in time.
+    /// The message is too large or does not fit the producer's schema, the producer is over, or
+    /// there was no room in time.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -120,6 +128,12 @@ impl Producer {
     /// # }
     /// ```
     pub async fn enqueue(&self, mut message: NewMessage) -> Result<Receipt, Error> {
+        if self.validates()
+            && !message.is_encoded()
+            && let Some(schema) = Box::pin(self.schema_to_check()).await
+        {
+            schema.admit(&self.topic, message.payload())?;
+        }
         message.join_current_trace();
         let message = message.on_wire();
         self.lane_of(message.routing_key).put(&message).await
@@ -149,6 +163,16 @@ impl Producer {
         messages: impl IntoIterator<Item = NewMessage>,
     ) -> Result<Receipts, Error> {
         let mut messages: Vec<NewMessage> = messages.into_iter().collect();
+        let mut refusal = None;
+        if self.validates()
+            && let Some(schema) = Box::pin(self.schema_to_check()).await
+        {
+            let fitting = messages.iter().take_while(|message| {
+                refusal = schema.admit(&self.topic, message.payload()).err();
+                refusal.is_none()
+            });
+            messages.truncate(fitting.count());
+        }
         messages.iter_mut().for_each(NewMessage::join_current_trace);
         let mut receipts = Receipts::default();
         let (now, keyless) = (now_ms(), self.lane_of(None));
@@ -163,7 +187,7 @@ impl Producer {
             to.put_all(together, now, &mut receipts).await?;
             rest = others;
         }
-        Ok(receipts)
+        refusal.map_or(Ok(receipts), Err)
     }
 
     /// Waits until everything published before is answered.
@@ -263,6 +287,23 @@ impl Producer {
             Some((id, version)) => self.cluster.schema(id, version).await.map(Some),
             None => Ok(None),
         }
+    }
+
+    fn validates(&self) -> bool {
+        self.validates.load(Ordering::Relaxed)
+    }
+
+    /// Returns the schema that payloads are checked against. One that cannot be fetched does not stop
+    /// the producer: publishing needs no right to read schemas.
+    async fn schema_to_check(&self) -> Option<Arc<Schema>> {
+        if !self.validates() {
+            return None;
+        }
+        self.schema().await.unwrap_or_else(|error| {
+            tracing::warn!(topic = self.topic, %error, "failed to fetch schema; payloads are not checked");
+            self.validates.store(error.is_retryable(), Ordering::Relaxed);
+            None
+        })
     }
 
     /// The same producer, for values of a type instead of bytes.

@@ -2,9 +2,10 @@
 //!
 //! Law: what this writes the broker's check accepts, for both ask the same crate.
 
+use super::by_type::ByType;
 use super::{read_json, write_json};
 use bytes::Bytes;
-use danube_schema::{PayloadFault, PayloadLimits, SchemaType};
+use danube_schema::{AvroJson, PayloadFault, PayloadLimits, SchemaType};
 use danube_wire::proto::stream::GetSchemaResponse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,7 +24,7 @@ impl Codec {
             .collect();
         let kind = found.schema_type.parse::<SchemaType>().map_err(|fault| fault.message);
         Codec(kind.and_then(|kind| {
-            danube_schema::Schema::parse(kind, &found.definition, &references)
+            danube_schema::Schema::parse_stored(kind, &found.definition, &references)
                 .map_err(|error| error.to_string())
         }))
     }
@@ -32,7 +33,21 @@ impl Codec {
         self.0.as_ref().map_err(Clone::clone)
     }
 
+    /// Checks a payload. A definition that this version cannot read is left to the broker.
+    pub(super) fn validate(&self, payload: &[u8]) -> Result<(), String> {
+        let Ok(schema) = &self.0 else { return Ok(()) };
+        schema.validate(payload, &PayloadLimits::default()).map_err(|faults| first(&faults))
+    }
+
     pub(super) fn encode<T: Serialize + ?Sized>(&self, value: &T) -> Result<Bytes, String> {
+        self.encode_as(value, AvroJson::Natural)
+    }
+
+    pub(super) fn encode_as<T: Serialize + ?Sized>(
+        &self,
+        value: &T,
+        form: AvroJson,
+    ) -> Result<Bytes, String> {
         let schema = self.schema()?;
         let limits = PayloadLimits::default();
         match schema.kind() {
@@ -44,13 +59,32 @@ impl Codec {
             }
             _ => {
                 let value = serde_json::to_value(value).map_err(|error| error.to_string())?;
-                let payload = schema.encode(&value, &limits);
+                let payload = schema.encode_as(&value, form, &limits);
                 payload.map(Bytes::from).map_err(|fault| fault.to_string())
             }
         }
     }
 
     pub(super) fn decode<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T, String> {
+        let schema = self.schema()?;
+        if !schema.has_logical_types() {
+            return self.decode_as(payload, AvroJson::Natural);
+        }
+        let value = |form| {
+            let value = schema.decode_as(payload, form, &PayloadLimits::default());
+            value.map_err(|fault| fault.to_string())
+        };
+        let (natural, underlying) = (value(AvroJson::Natural)?, value(AvroJson::Underlying)?);
+        T::deserialize(ByType { natural: &natural, underlying: &underlying })
+            // Types such as `#[serde(flatten)]` and untagged enums do not say that they want text.
+            .or_else(|error| T::deserialize(&natural).map_err(|_| error.to_string()))
+    }
+
+    pub(super) fn decode_as<T: DeserializeOwned>(
+        &self,
+        payload: &[u8],
+        form: AvroJson,
+    ) -> Result<T, String> {
         let schema = self.schema()?;
         let limits = PayloadLimits::default();
         match schema.kind() {
@@ -59,7 +93,8 @@ impl Codec {
                 read_json(payload)
             }
             _ => {
-                let value = schema.decode(payload, &limits).map_err(|fault| fault.to_string())?;
+                let value =
+                    schema.decode_as(payload, form, &limits).map_err(|fault| fault.to_string())?;
                 serde_json::from_value(value).map_err(|error| error.to_string())
             }
         }

@@ -19,6 +19,10 @@ impl Codec {
         format!("it is `{}`, which needs the feature `schemas` of danube-sdk", self.0)
     }
 
+    pub(super) fn validate(&self, _payload: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+
     pub(super) fn encode<T: Serialize + ?Sized>(&self, value: &T) -> Result<Bytes, String> {
         match self.0.as_str() {
             "json_schema" => write_json(value),

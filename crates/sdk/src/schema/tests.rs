@@ -63,3 +63,40 @@ fn avro_protobuf_and_text_are_encoded() {
     assert_eq!(text.encode("17").expect("a text"), "17");
     assert_eq!(text.decode::<String>(b"17").expect("a text"), "17");
 }
+
+#[cfg(feature = "schemas")]
+#[test]
+fn the_target_type_chooses_the_form_of_a_logical_type() {
+    use serde_json::{Value, json};
+    use std::collections::BTreeMap;
+    #[derive(Debug, PartialEq, serde::Deserialize)]
+    struct Payment<Amount, At> {
+        amount: Amount,
+        at: Option<At>,
+        days: BTreeMap<u32, Vec<At>>,
+    }
+    let schema = of(
+        "avro",
+        r#"{"type": "record", "name": "Payment", "fields": [
+            {"name": "amount", "type": {"type": "bytes", "logicalType": "decimal", "precision": 8, "scale": 2}},
+            {"name": "at", "type": ["null", {"type": "long", "logicalType": "timestamp-millis"}]},
+            {"name": "days", "type": {"type": "map", "values":
+                {"type": "array", "items": {"type": "int", "logicalType": "date"}}}}]}"#,
+    );
+    let natural =
+        json!({"amount": "12.50", "at": "1970-01-01T00:00:01Z", "days": {"7": ["1970-01-03"]}});
+    let numbers = json!({"amount": "12.50", "at": 1000, "days": {"7": [2]}});
+    let payload = schema.encode(&natural).expect("fits");
+    assert_eq!(payload[..3], [4, 0x04, 0xE2], "unscaled 1250");
+    assert_eq!(schema.encode(&numbers).expect("fits"), payload);
+
+    let as_numbers = Payment { amount: 12.5, at: Some(1000), days: [(7, vec![2])].into() };
+    assert_eq!(schema.decode::<Payment<f64, i64>>(&payload).expect("fits"), as_numbers);
+    let as_text: Payment<String, String> = schema.decode(&payload).expect("fits");
+    assert_eq!(as_text, serde_json::from_str(&natural.to_string()).expect("the same shape"));
+    assert_eq!(schema.decode::<Value>(&payload).expect("fits"), numbers);
+
+    let shown = |form| schema.decode_as::<Value>(&payload, form).expect("fits");
+    assert_eq!(shown(crate::AvroJson::Natural), natural);
+    assert_eq!(shown(crate::AvroJson::Underlying)["amount"], "\u{4}â");
+}
