@@ -7,8 +7,9 @@ use crate::channel::{self, Target, call};
 use crate::failure::Failure;
 use crate::wire;
 use bytes::Bytes;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use danube_core::{SubjectName, TopicName};
-use danube_schema::SchemaType;
+use danube_schema::{AvroJson, SchemaType};
 use danube_sdk::{Client, Schema};
 use danube_wire::proto::danube_schema as proto;
 use proto::schema_registry_client::SchemaRegistryClient;
@@ -23,7 +24,8 @@ const KEPT_MAX: usize = 1_000;
 /// Which schema messages follow.
 #[derive(Debug, clap::Args)]
 pub struct SchemaArguments {
-    /// The schema subject that messages follow; JSON is encoded by an Avro or Protobuf schema
+    /// The schema subject that messages follow; JSON is encoded by an Avro or Protobuf schema, and
+    /// checked by any other
     #[arg(long, value_name = "SUBJECT")]
     schema_subject: Option<String>,
     /// Follow this version [default: the latest]
@@ -44,6 +46,26 @@ pub struct SchemaArguments {
     /// The type of that definition: avro, json_schema, protobuf, string, number or bytes
     #[arg(long, value_name = "TYPE", requires = "schema_file")]
     schema_type: Option<String>,
+    /// Do not check payloads against a JSON, string or number schema before sending them
+    #[arg(long)]
+    no_validate: bool,
+    #[command(flatten)]
+    avro: AvroArguments,
+}
+
+/// How Avro values are written as JSON.
+#[derive(Debug, clap::Args)]
+pub struct AvroArguments {
+    /// The JSON form of Avro values: logical types as text (`natural`), as their underlying types
+    /// (`underlying`), or the JSON encoding of the specification (`spec`)
+    #[arg(
+        long,
+        value_name = "FORM",
+        default_value = "natural",
+        value_parser = PossibleValuesParser::new(["natural", "underlying", "spec"])
+            .try_map(|word| word.parse::<AvroJson>())
+    )]
+    avro_json: AvroJson,
 }
 
 impl SchemaArguments {
@@ -76,7 +98,7 @@ impl SchemaArguments {
                 found.version()
             )));
         }
-        Ok(Some(Codec(found)))
+        Ok(Some(Codec { schema: found, form: self.avro.avro_json, validates: !self.no_validate }))
     }
 }
 
@@ -99,7 +121,7 @@ async fn register(
     let request = proto::RegisterSchemaRequest {
         subject: subject.to_owned(),
         schema_type: schema_type.to_string(),
-        schema_definition: definition.into(),
+        schema_definition: danube_schema::utf16_to_utf8(definition).into(),
         created_by: "danube-produce".to_owned(),
         ..Default::default()
     };
@@ -114,21 +136,45 @@ async fn register(
 
 /// A registered version, ready to encode and decode.
 #[derive(Debug, Clone)]
-pub struct Codec(Arc<Schema>);
+pub struct Codec {
+    schema: Arc<Schema>,
+    form: AvroJson,
+    /// Whether payloads that need no encoding are checked.
+    validates: bool,
+}
 
 impl Codec {
     /// The version.
     pub fn schema(&self) -> &Schema {
-        &self.0
+        &self.schema
     }
 
     fn kind(&self) -> Option<SchemaType> {
-        self.0.kind().parse().ok()
+        self.schema.kind().parse().ok()
     }
 
     /// Whether payloads look different on the wire than as JSON.
-    pub fn encodes(&self) -> bool {
+    fn encodes(&self) -> bool {
         matches!(self.kind(), Some(SchemaType::Avro | SchemaType::Protobuf))
+    }
+
+    /// Returns whether payloads are encoded or checked before they are sent.
+    pub fn reads_payloads(&self) -> bool {
+        self.validates || self.encodes()
+    }
+
+    /// Returns whether the input is JSON.
+    pub fn takes_json(&self) -> bool {
+        self.encodes() || self.kind() == Some(SchemaType::JsonSchema)
+    }
+
+    /// Returns `payload` as it is, if it fits.
+    ///
+    /// # Errors
+    /// What does not fit, and where.
+    pub fn check(&self, payload: &[u8]) -> Result<Bytes, String> {
+        self.schema.validate(payload).map_err(misfit)?;
+        Ok(Bytes::copy_from_slice(payload))
     }
 
     /// A JSON text as a payload.
@@ -136,16 +182,23 @@ impl Codec {
     /// # Errors
     /// It is not JSON, or does not fit, and where.
     pub fn encode(&self, text: &str) -> Result<Bytes, String> {
+        if !self.encodes() {
+            return self.check(text.as_bytes());
+        }
         let value: Value =
             serde_json::from_str(text).map_err(|error| format!("is not JSON: {error}"))?;
-        self.0.encode(&value).map_err(|error| match error {
-            danube_sdk::Error::Payload { of, why, .. } => format!("does not fit {of}: {why}"),
-            other => other.to_string(),
-        })
+        self.schema.encode_as(&value, self.form).map_err(misfit)
     }
 
     fn decode(&self, payload: &[u8]) -> Option<Decoded> {
-        Some(Decoded { kind: self.kind()?, value: self.0.decode(payload).ok()? })
+        Some(Decoded { kind: self.kind()?, value: self.schema.decode_as(payload, self.form).ok()? })
+    }
+}
+
+fn misfit(error: danube_sdk::Error) -> String {
+    match error {
+        danube_sdk::Error::Payload { of, why, .. } => format!("does not fit {of}: {why}"),
+        other => other.to_string(),
     }
 }
 
@@ -162,6 +215,7 @@ pub struct Decoded {
 #[derive(Debug)]
 pub struct Decoder {
     client: Client,
+    form: AvroJson,
     /// `None` where a version is not to be had, or payloads need no decoding.
     known: HashMap<(u64, Option<u32>), Option<Codec>>,
 }
@@ -171,8 +225,8 @@ impl Decoder {
     ///
     /// # Errors
     /// The address is none.
-    pub fn new(broker: &Target) -> Result<Decoder, Failure> {
-        Ok(Decoder { client: client(broker)?, known: HashMap::new() })
+    pub fn new(broker: &Target, avro: &AvroArguments) -> Result<Decoder, Failure> {
+        Ok(Decoder { client: client(broker)?, form: avro.avro_json, known: HashMap::new() })
     }
 
     /// The payload as its schema reads it; `None` when it has none that encodes, or does not fit.
@@ -194,7 +248,9 @@ impl Decoder {
 
     async fn fetch(&mut self, (schema_id, version): (u64, Option<u32>)) -> Option<Codec> {
         match self.client.schema(schema_id, version).await {
-            Ok(schema) => Some(Codec(schema)).filter(Codec::encodes),
+            Ok(schema) => {
+                Some(Codec { schema, form: self.form, validates: false }).filter(Codec::encodes)
+            }
             Err(error) => {
                 tell!("warning: messages of schema id {schema_id} are shown as they are: {error}");
                 None

@@ -72,6 +72,10 @@ pub(crate) fn schema_type() -> Words {
     words(known, |text| text.parse::<SchemaType>().is_ok())
 }
 
+pub(crate) fn avro_json() -> Words {
+    words(["natural", "underlying", "spec"], |_| false)
+}
+
 pub(crate) fn compatibility() -> Words {
     words(["none", "backward", "forward", "full"], |text| text.parse::<Compatibility>().is_ok())
 }

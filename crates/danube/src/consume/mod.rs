@@ -13,7 +13,7 @@ use crate::compat::SubscriptionType;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::produce::plural;
-use crate::schema::Decoder;
+use crate::schema::{AvroArguments, Decoder};
 use crate::signals::Signals;
 use crate::wire::Wire;
 use danube_core::{Position, SubscriptionName, TopicName, TopicPattern};
@@ -85,6 +85,8 @@ pub struct Arguments {
     /// Print payloads as they are, also those that an Avro or Protobuf schema decodes
     #[arg(long)]
     no_decode: bool,
+    #[command(flatten)]
+    avro: AvroArguments,
     /// The protocol to speak
     #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
     wire: Wire,
@@ -125,7 +127,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     };
     let decoder = match arguments.no_decode {
         true => None,
-        false => Some(Decoder::new(&broker)?),
+        false => Some(Decoder::new(&broker, &arguments.avro)?),
     };
     let received = receive(&mut source, decoder, &arguments).await;
     // Whatever ended it, what was printed is acknowledged, and the rest goes back.

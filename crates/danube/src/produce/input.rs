@@ -3,6 +3,7 @@
 //! Law: a text or file is encoded whole before the first message of it is sent. Of standard input no more
 //! is held than a few buffers and a line, however long it is.
 
+use super::documents;
 use crate::failure::Failure;
 use crate::schema::Codec;
 use bytes::Bytes;
@@ -25,7 +26,8 @@ pub struct Content {
     /// The text to publish; JSON where an Avro or Protobuf schema encodes it
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
-    /// The file to publish, as it is; where a schema encodes, each line of it is a message in JSON.
+    /// The file to publish, as it is; with an Avro, Protobuf or JSON schema, each JSON document in it
+    /// is a message.
     /// Without --message and --file, each line of standard input that is not empty is a message
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -54,6 +56,8 @@ pub enum Input {
         pieces: mpsc::Receiver<std::io::Result<Piece>>,
         /// What turns a line into a payload.
         codec: Option<Codec>,
+        /// Payloads of the last line that were not taken yet.
+        ready: VecDeque<Bytes>,
     },
 }
 
@@ -83,10 +87,10 @@ impl Input {
     pub fn encoded(self, by: &Codec) -> Result<Input, Failure> {
         Ok(match self {
             Input::Given { payloads, count, taken } => {
-                Input::Given { payloads: encoded(by, &payloads.concat())?, count, taken }
+                Input::Given { payloads: whole(by, payloads.concat())?, count, taken }
             }
-            Input::Lines { piece, pieces, .. } => {
-                Input::Lines { piece, pieces, codec: Some(by.clone()) }
+            Input::Lines { piece, pieces, ready, .. } => {
+                Input::Lines { piece, pieces, codec: Some(by.clone()), ready }
             }
         })
     }
@@ -101,7 +105,7 @@ impl Input {
         std::thread::spawn(move || read(stdin, &outgoing));
         let first = pieces.recv().await.transpose().map_err(|error| unreadable(&error))?;
         match first {
-            Some(piece) => Ok(Input::Lines { piece, pieces, codec: None }),
+            Some(piece) => Ok(Input::Lines { piece, pieces, codec: None, ready: VecDeque::new() }),
             None => Err(Failure::usage("there is nothing to send: standard input has no line")
                 .help(
                     "give a text with --message, a file with --file, or lines on standard input",
@@ -132,7 +136,10 @@ impl Input {
                 *taken += 1;
                 Ok(Some(payloads[index].clone()))
             }
-            Input::Lines { piece, pieces, codec } => {
+            Input::Lines { piece, pieces, codec, ready } => loop {
+                if let Some(payload) = ready.pop_front() {
+                    return Ok(Some(payload));
+                }
                 if piece.is_empty() {
                     match pieces.recv().await {
                         None => return Ok(None),
@@ -141,10 +148,8 @@ impl Input {
                 }
                 let Some((number, line)) = piece.pop_front() else { return Ok(None) };
                 let Some(codec) = codec else { return Ok(Some(line)) };
-                let text = std::str::from_utf8(&line).map_err(|_| "is not UTF-8".to_owned());
-                let payload = text.and_then(|text| codec.encode(text));
-                payload.map(Some).map_err(|why| Failure::usage(format!("line {number} {why}")))
-            }
+                *ready = payloads(codec, &line, number).map_err(Failure::usage)?.into();
+            },
         }
     }
 }
@@ -187,27 +192,27 @@ fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result
     }
 }
 
-/// Each line that is not empty, encoded.
-fn encoded(codec: &Codec, content: &[u8]) -> Result<Vec<Bytes>, Failure> {
-    let text = std::str::from_utf8(content)
-        .map_err(|_| Failure::usage("what is to be encoded is not UTF-8, so it is not JSON"))?;
-    // One document may also be written over many lines.
-    if serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok() {
-        let payload = codec.encode(text);
-        return payload.map(|one| vec![one]).map_err(|why| Failure::usage(format!("it {why}")));
+/// Returns the payloads of a whole text or file; there is at least one.
+fn whole(codec: &Codec, content: Vec<u8>) -> Result<Vec<Bytes>, Failure> {
+    let content = if codec.takes_json() { danube_schema::utf16_to_utf8(content) } else { content };
+    match payloads(codec, &content, 1) {
+        Ok(payloads) if payloads.is_empty() => Err(Failure::usage("there is no line to send")),
+        Ok(payloads) => Ok(payloads),
+        Err(why) => Err(Failure::usage(why).help("nothing was sent; correct the input")),
     }
-    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-    let payloads: Result<Vec<Bytes>, Failure> = lines
-        .map(|(number, line)| {
-            codec.encode(line).map_err(|why| {
-                Failure::usage(format!("line {number} {why}")).help("nothing was sent; mend it")
-            })
-        })
-        .collect();
-    match payloads?.as_slice() {
-        [] => Err(Failure::usage("there is no line to send")),
-        lines => Ok(lines.to_vec()),
+}
+
+/// Encodes or checks `content`, which begins on line `first_line` of the input.
+fn payloads(codec: &Codec, content: &[u8], first_line: u64) -> Result<Vec<Bytes>, String> {
+    if !codec.takes_json() {
+        let payload = codec.check(content).map_err(|why| format!("line {first_line} {why}"))?;
+        return Ok(vec![payload]);
     }
+    let documents = documents::split(content, first_line)?;
+    let encode = |document: &documents::Document<'_>| {
+        codec.encode(document.text).map_err(|why| format!("line {} {why}", document.line))
+    };
+    documents.iter().map(encode).collect()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! Each acknowledged message is a line on stdout; the summary goes to stderr. Flags are those that
 //! people know from the product's documentation and from its earlier client tool.
 
+mod documents;
 mod input;
 mod publisher;
 
@@ -92,7 +93,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let topic = TopicName::parse(&arguments.topic)?;
     let input = Input::open(&arguments.content, arguments.count.unwrap_or(1)).await?;
     let codec = arguments.schema.resolve(&broker, &topic).await?;
-    let mut input = match codec.as_ref().filter(|codec| codec.encodes()) {
+    let mut input = match codec.as_ref().filter(|codec| codec.reads_payloads()) {
         Some(codec) => input.encoded(codec)?,
         None => input,
     };

@@ -87,7 +87,10 @@ impl Publisher {
             None => builder,
         };
         let builder = match schema {
-            Some(tag) => builder.schema(SchemaChoice::version(tag.subject, tag.version)),
+            // The input has checked each payload, and can name its line.
+            Some(tag) => builder
+                .schema(SchemaChoice::version(tag.subject, tag.version))
+                .validate_payloads(false),
             None => builder,
         };
         let producer = builder.open().await.map_err(failed)?;

@@ -1,5 +1,7 @@
 //! Schemas from the command line: registering, checking, enforcing, encoding and decoding.
 
+mod payloads;
+
 use crate::harness::{Node, Run, danube};
 use serde_json::{Value, json};
 use std::path::Path;

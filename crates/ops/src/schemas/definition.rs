@@ -56,10 +56,12 @@ impl DefinitionArg {
         let plain =
             matches!(schema_type, SchemaType::String | SchemaType::Number | SchemaType::Bytes);
         let definition = match (self.source.file, self.source.schema) {
-            (Some(path), _) => std::fs::read(&path).map_err(|error| {
-                OpError::usage(format!("file `{}` cannot be read: {error}", path.display()))
-                    .help("give the path of a readable file, or the definition with --schema")
-            })?,
+            (Some(path), _) => {
+                std::fs::read(&path).map(danube_schema::utf16_to_utf8).map_err(|error| {
+                    OpError::usage(format!("file `{}` cannot be read: {error}", path.display()))
+                        .help("give the path of a readable file, or the definition with --schema")
+                })?
+            }
             (None, Some(text)) => text.into_bytes(),
             (None, None) if plain => Vec::new(),
             (None, None) => {

@@ -94,4 +94,11 @@ impl Output for Config {
             if self.enable_payload_validation { "on" } else { "off" }
         )
     }
+
+    fn notes(&self) -> Vec<String> {
+        let is_unchecked = self.validation_policy == "enforce" && !self.enable_payload_validation;
+        let warning = "warning: without payload validation, `enforce` checks schema ids only, and a \
+                       payload that does not fit is accepted; add --enable-payload-validation";
+        is_unchecked.then(|| warning.to_owned()).into_iter().collect()
+    }
 }

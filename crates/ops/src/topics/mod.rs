@@ -1,6 +1,7 @@
 //! Operations on topics and their subscriptions: one file per verb.
 
 mod branch;
+mod codec;
 mod configure;
 mod configure_schema;
 mod create;

@@ -1,19 +1,23 @@
 //! `topics peek`: messages where they lie, without a trace.
 
+use super::codec::{ClientPort, avro_json};
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{self, Table, one_line};
+use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_core::position::Rfc3339;
-use danube_core::{Offset, Position, SubscriptionName, WallMs};
+use danube_core::{Offset, Position, SubscriptionName, TopicName, WallMs};
+use danube_schema::AvroJson;
 use danube_wire::proto::control::{PeekMessagesRequest, PeekedMessage};
+use danube_wire::proto::stream::get_schema_request::Which;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Characters of a payload and of all attributes that the table shows.
 const CELL_LEN_MAX: usize = 80;
@@ -36,6 +40,9 @@ pub struct Peek {
     /// How many messages at most, over all partitions
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = COUNT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     count: u32,
+    /// The JSON form of Avro values [default: natural]
+    #[arg(long, value_name = "FORM", value_parser = words::avro_json())]
+    avro_json: Option<String>,
 }
 
 /// Messages in the order of each partition, partitions merged by publish time.
@@ -89,12 +96,44 @@ impl Operation for Peek {
             limit: self.count,
         };
         let mut control = session.control().await?;
-        let answer = call(control.peek_messages(request)).await.map_err(|status| {
+        let mut answer = call(control.peek_messages(request)).await.map_err(|status| {
             channel::error(&format!("cannot peek at topic `{topic}`"), &status)
         })?;
+        let form = avro_json(self.avro_json.as_deref())?;
+        if form != AvroJson::Natural {
+            decode_again(&mut answer.messages, form, &topic, session).await?;
+        }
         let messages = answer.messages.into_iter().map(Message::from).collect();
         Ok(Messages { messages, cut: answer.cut })
     }
+}
+
+/// Replaces the natural form, in which the broker has decoded Avro payloads, with `form`.
+async fn decode_again(
+    messages: &mut [PeekedMessage],
+    form: AvroJson,
+    topic: &TopicName,
+    session: &Session,
+) -> Result<(), OpError> {
+    let version_of = |message: &PeekedMessage| {
+        let is_avro = message.schema_type.as_deref() == Some("avro");
+        Some((message.schema_id.filter(|_| is_avro)?, message.schema_version))
+    };
+    let versions: BTreeSet<(u64, Option<u32>)> = messages.iter().filter_map(version_of).collect();
+    if versions.is_empty() {
+        return Ok(());
+    }
+    let doing = format!("schemas of topic `{topic}` cannot be fetched");
+    let port = ClientPort::of(&super::description(topic, session).await?, session, &doing).await?;
+    for (id, version) in versions {
+        let codec = port.codec(Which::SchemaId(id), version).await?;
+        for message in
+            messages.iter_mut().filter(|message| version_of(message) == Some((id, version)))
+        {
+            message.decoded = codec.decode(&message.payload, form).map(|value| value.to_string());
+        }
+    }
+    Ok(())
 }
 
 impl From<PeekedMessage> for Message {

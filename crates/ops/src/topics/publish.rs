@@ -2,18 +2,20 @@
 //!
 //! The admin port says where clients connect; one producer attaches there, sends, and is gone.
 
+use super::codec::{ClientPort, avro_json};
 use crate::args::{Pair, TopicArg, pairs};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::words;
 use danube_catalog::access::{self, Effect};
-use danube_core::TopicName;
 use danube_core::quantity::duration_ms;
 use danube_core::task::attribute::DELIVER_AT;
+use danube_core::{SubjectName, TopicName};
 use danube_wire::proto::danube::producer_service_client::ProducerServiceClient;
 use danube_wire::proto::danube::{MsgId, ProducerRequest, StreamMessage};
-use danube_wire::proto::danube_admin::Empty;
+use danube_wire::proto::stream::get_schema_request::Which;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -26,7 +28,7 @@ const PRODUCER: &str = "danube-ctl";
 pub struct Publish {
     #[command(flatten)]
     topic: TopicArg,
-    /// The payload, as text
+    /// The payload, as text; JSON where an Avro or Protobuf schema encodes it
     #[arg(short, long, value_name = "TEXT")]
     message: String,
     /// The routing key, which also says which partition it goes to
@@ -38,6 +40,16 @@ pub struct Publish {
     /// Deliver it no sooner than this from now: 500ms, 30s, 12h
     #[arg(long, value_name = "DURATION")]
     delay: Option<String>,
+    /// The schema subject that encodes or checks the message [default: the topic's, if its validation
+    /// policy is `enforce`]
+    #[arg(long, value_name = "SUBJECT")]
+    schema_subject: Option<String>,
+    /// The version of that subject [default: the latest]
+    #[arg(long, value_name = "N", requires = "schema_subject")]
+    schema_version: Option<u32>,
+    /// The JSON form of Avro values [default: natural]
+    #[arg(long, value_name = "FORM", value_parser = words::avro_json())]
+    avro_json: Option<String>,
 }
 
 /// What was published.
@@ -66,19 +78,24 @@ impl Operation for Publish {
         let delay_ms = self.delay.as_deref().map(duration_ms).transpose()?;
         let doing = format!("message to `{topic}` cannot be published");
         let described = super::description(&topic, session).await?;
-        let owner = described.partitions.first().map(|first| first.broker_id.clone());
-        let names: Vec<String> = described.partitions.into_iter().map(|known| known.name).collect();
+        let names: Vec<String> =
+            described.partitions.iter().map(|known| known.name.clone()).collect();
         let partition = choose(&topic, &names, self.key.as_deref())?;
-        let mut brokers = session.brokers().await?;
-        let list = call(brokers.list_brokers(Empty {})).await;
-        let list = list.map_err(|status| channel::error(&doing, &status))?;
-        let owner = list.brokers.into_iter().find(|it| Some(&it.broker_id) == owner.as_ref());
-        let address = owner.as_ref().map(|it| it.broker_addr.clone()).unwrap_or_default();
-        // Where one port serves both, the broker that was asked hands the message on.
-        let channel = match owner.filter(|it| it.broker_addr != it.admin_addr) {
-            Some(owner) => session.channel_to(&owner.broker_addr).await?,
-            None => session.channel().await?,
+        let port = ClientPort::of(&described, session, &doing).await?;
+        // A topic that enforces its schema refuses every message that names none.
+        let enforces = described.validation_policy.as_deref() == Some("enforce");
+        let codec = match self.schema_subject.or(described.schema_subject.filter(|_| enforces)) {
+            Some(subject) => {
+                let subject = Which::Subject(SubjectName::parse(&subject)?.to_string());
+                Some(port.codec(subject, self.schema_version).await?)
+            }
+            None => None,
         };
+        let payload = match &codec {
+            Some(codec) => codec.encode(&self.message, avro_json(self.avro_json.as_deref())?)?,
+            None => self.message.into_bytes(),
+        };
+        let ClientPort { channel, address } = port;
         let mut producers = ProducerServiceClient::new(channel);
         let create = ProducerRequest {
             request_id: 1,
@@ -88,7 +105,7 @@ impl Operation for Publish {
         };
         let producer = call(producers.create_producer(create)).await;
         let producer = producer.map_err(|status| channel::error(&doing, &status))?;
-        let bytes = self.message.len() as u64;
+        let bytes = payload.len() as u64;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let due = delay_ms.map(|ms| now.as_millis() + u128::from(ms));
         attributes.extend(due.map(|due| (DELIVER_AT.to_owned(), due.to_string())));
@@ -100,7 +117,9 @@ impl Operation for Publish {
                 broker_addr: address,
                 topic_offset: 0,
             }),
-            payload: self.message.into_bytes().into(),
+            payload: payload.into(),
+            schema_id: codec.as_ref().map(|codec| codec.id),
+            schema_version: codec.as_ref().map(|codec| codec.version),
             publish_time: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
             producer_name: PRODUCER.to_owned(),
             attributes: attributes.into_iter().collect(),

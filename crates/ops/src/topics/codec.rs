@@ -1,0 +1,101 @@
+//! Payloads by a registered schema, for the operations that publish or show messages.
+
+use crate::channel::{self, call};
+use crate::error::OpError;
+use crate::session::Session;
+use danube_core::SchemaType;
+use danube_schema::{AvroJson, PayloadLimits, Schema};
+use danube_wire::connect::Channel;
+use danube_wire::proto::control::DescribeTopicResponse;
+use danube_wire::proto::danube_admin::Empty;
+use danube_wire::proto::stream::GetSchemaRequest;
+use danube_wire::proto::stream::get_schema_request::Which;
+use danube_wire::proto::stream::schemas_client::SchemasClient;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The client port of the broker that serves a topic.
+pub(super) struct ClientPort {
+    pub(super) channel: Channel,
+    pub(super) address: String,
+}
+
+impl ClientPort {
+    /// Connects to the owner of the first partition. `doing` begins the message of an error.
+    pub(super) async fn of(
+        topic: &DescribeTopicResponse,
+        session: &Session,
+        doing: &str,
+    ) -> Result<ClientPort, OpError> {
+        let owner = topic.partitions.first().map(|first| &first.broker_id);
+        let mut brokers = session.brokers().await?;
+        let list = call(brokers.list_brokers(Empty {})).await;
+        let list = list.map_err(|status| channel::error(doing, &status))?;
+        let owner = list.brokers.into_iter().find(|broker| Some(&broker.broker_id) == owner);
+        let address = owner.as_ref().map(|broker| broker.broker_addr.clone()).unwrap_or_default();
+        // Where one port serves both, the broker that was asked forwards the call.
+        let channel = match owner.filter(|broker| broker.broker_addr != broker.admin_addr) {
+            Some(owner) => session.channel_to(&owner.broker_addr).await?,
+            None => session.channel().await?,
+        };
+        Ok(ClientPort { channel, address })
+    }
+
+    /// Fetches a version of a schema, or its latest.
+    pub(super) async fn codec(&self, which: Which, version: Option<u32>) -> Result<Codec, OpError> {
+        let doing = match &which {
+            Which::SchemaId(id) => format!("schema id {id} cannot be used"),
+            Which::Subject(subject) => format!("schema of subject `{subject}` cannot be used"),
+        };
+        let mut schemas = SchemasClient::new(self.channel.clone());
+        let found =
+            call(schemas.get_schema(GetSchemaRequest { which: Some(which), version })).await;
+        let found = found.map_err(|status| channel::error(&doing, &status))?;
+        let references: BTreeMap<String, Vec<u8>> =
+            found.references.into_iter().map(|(name, text)| (name, text.to_vec())).collect();
+        let schema =
+            Schema::parse_stored(found.schema_type.parse()?, &found.definition, &references)
+                .map_err(|error| OpError::refused(format!("{doing}: {error}")))?;
+        Ok(Codec { id: found.schema_id, version: found.version, subject: found.subject, schema })
+    }
+}
+
+/// A registered version of a schema.
+pub(super) struct Codec {
+    pub(super) id: u64,
+    pub(super) version: u32,
+    subject: String,
+    schema: Schema,
+}
+
+impl Codec {
+    /// Returns the payload for `text`: encoded from JSON by Avro and Protobuf, and otherwise checked.
+    pub(super) fn encode(&self, text: &str, form: AvroJson) -> Result<Vec<u8>, OpError> {
+        let limits = PayloadLimits::default();
+        let payload = match self.schema.kind() {
+            SchemaType::Avro | SchemaType::Protobuf => {
+                let value: Value = serde_json::from_str(text)
+                    .map_err(|error| OpError::usage(format!("the message is not JSON: {error}")))?;
+                self.schema.encode_as(&value, form, &limits).map_err(|fault| vec![fault])
+            }
+            _ => self.schema.validate(text.as_bytes(), &limits).map(|()| text.into()),
+        };
+        payload.map_err(|faults| {
+            let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
+            let Codec { version, subject, .. } = self;
+            OpError::usage(format!(
+                "the message does not fit version {version} of schema `{subject}`: {}",
+                faults.join("; ")
+            ))
+        })
+    }
+
+    pub(super) fn decode(&self, payload: &[u8], form: AvroJson) -> Option<Value> {
+        self.schema.decode_as(payload, form, &PayloadLimits::default()).ok()
+    }
+}
+
+/// Returns the form that `--avro-json` names.
+pub(super) fn avro_json(word: Option<&str>) -> Result<AvroJson, OpError> {
+    word.map_or(Ok(AvroJson::Natural), |word| word.parse().map_err(OpError::usage))
+}
