@@ -16,6 +16,7 @@ pub(super) fn work(
 ) -> Result<Work, Fault> {
     let mut work = Work::default();
     check_dead_letters(catalog, difference)?;
+    work.warnings.extend(unchecked_payloads(&difference.wanted));
     if difference.live.is_some() && difference.changes.is_empty() {
         return Ok(work);
     }
@@ -36,6 +37,17 @@ pub(super) fn work(
     let template = template(&fields)?;
     work.changes.push(SetTemplate { pattern: pattern.clone(), template }.into());
     Ok(work)
+}
+
+/// Returns the warning for a topic or template that declares `enforce` without payload validation.
+pub(super) fn unchecked_payloads(wanted: &Fields) -> Option<String> {
+    let enforces = text(wanted.get("schema.validation")) == Some("enforce");
+    let validates = wanted.get("schema.payload_validation") == Some(&Value::Bool(true));
+    (enforces && !validates).then(|| {
+        "without payload validation, `enforce` checks schema ids only, and a payload that does not \
+         fit is accepted; add `payload_validation: true`"
+            .to_owned()
+    })
 }
 
 fn template(fields: &Fields) -> Result<Template, Fault> {
