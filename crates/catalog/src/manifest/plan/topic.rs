@@ -29,6 +29,7 @@ pub(super) fn work(
     }
     configure(name, difference, &mut work)?;
     schema(name, difference, &options.by, &mut work)?;
+    work.warnings.extend(super::template::unchecked_payloads(&difference.wanted));
     Ok(work)
 }
 
