@@ -29,12 +29,13 @@ COPY LICENSE /usr/share/doc/danube/copyright
 # DANUBE_ADVERTISED_ADDR.
 ENV DANUBE_DATA_DIR=/var/lib/danube \
     DANUBE_BROKER_ADDR=0.0.0.0:6650 \
+    DANUBE_EXTRA_ADMIN_ADDR=0.0.0.0:50051 \
     DANUBE_HTTP_ADDR=0.0.0.0:8080 \
     DANUBE_LOG_FORMAT=json
 USER 10001
 WORKDIR /var/lib/danube
 VOLUME /var/lib/danube
-EXPOSE 6650 7650 8080
+EXPOSE 6650 7650 8080 50051
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s --retries=3 CMD ["danube", "health"]
 ENTRYPOINT ["danube"]

@@ -149,6 +149,13 @@ class Chart(unittest.TestCase):
             with self.subTest(before=before, after=after):
                 self.assertEqual(render(after, installed=render(before)), render(after))
 
+    def test_an_upgrade_of_one_broker_keeps_the_immutable_pod_policy(self):
+        installed = render()
+        self.assertEqual(installed["StatefulSet", "shop-danube"]["spec"]["podManagementPolicy"], "Parallel")
+        installed["StatefulSet", "shop-danube"]["spec"]["podManagementPolicy"] = "OrderedReady"
+        upgraded = render(installed=installed)["StatefulSet", "shop-danube"]
+        self.assertEqual(upgraded["spec"]["podManagementPolicy"], "OrderedReady")
+
     def test_certificates_of_a_cluster_name_its_service(self):
         documents = render({"brokers": 3, "config": {"auth": {"mode": "auto-tls", "names": ["queue.example.org"]}}})
         variables = documents["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]["containers"][0]["env"]
@@ -303,6 +310,7 @@ class Cluster(unittest.TestCase):
         self.danube("ctl topics create /default/jobs --intent task_queue --endpoint http://localhost:6651")
         self.danube("produce -t /default/jobs -m job -s http://localhost:6651")
         self.until("ctl cluster status --endpoint http://localhost:6651", "Every topic goes on elsewhere")
+        self.assertIn("/default/jobs", self.danube(f"ctl topics list --endpoint http://{min(services)}:50051"))
 
 
 class Image(unittest.TestCase):

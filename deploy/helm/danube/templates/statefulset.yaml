@@ -9,7 +9,13 @@ metadata:
 spec:
   replicas: {{ .Values.brokers }}
   # No broker of a cluster is ready before most of them are there.
-  podManagementPolicy: Parallel
+  {{- $policy := "Parallel" }}
+  {{- if eq (int .Values.brokers) 1 }}
+  {{- /* Kubernetes refuses to change this field, and the first chart left it at OrderedReady. */}}
+  {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "danube.fullname" .) }}
+  {{- $policy = dig "spec" "podManagementPolicy" $policy $installed }}
+  {{- end }}
+  podManagementPolicy: {{ $policy }}
   serviceName: {{ include "danube.fullname" . }}-headless
   selector:
     matchLabels:
