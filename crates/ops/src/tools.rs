@@ -136,6 +136,18 @@ const ALSO: &[(&str, &str, Renamed)] = &[
     ("get_schema_by_id", "get_schema", &[("id", "schema_id")]),
 ];
 
+/// Names under which an earlier release listed a tool, and its current name. They stay listed, because
+/// many clients call only what is listed.
+const EARLIER_TOOLS: &[(&str, &str)] = &[
+    ("apply_manifest", "apply_desired_state"),
+    ("get_overview", "health_check"),
+    ("why_not_delivering", "explain_consumer_stall"),
+];
+
+/// A tool, an argument's name in an earlier release, and its current name. Both stay in the schema,
+/// because clients validate against it.
+const EARLIER_ARGUMENTS: &[(&str, &str, &str)] = &[("replay_dlq", "limit", "max_messages")];
+
 /// Arguments that make an operation remove things which without them it would not.
 const REMOVING: &[&str] = &["prune", "prune_allow", "replace", "force"];
 
@@ -234,9 +246,18 @@ pub fn tools(level: Level) -> impl Iterator<Item = Tool> {
     OPS.iter().filter(allowed).map(Tool::of)
 }
 
+/// Returns what `tools/list` shows: [`tools`], then those of them that have an earlier name under it.
+pub fn listed_tools(level: Level) -> impl Iterator<Item = Tool> {
+    let earlier = EARLIER_TOOLS.iter().filter_map(move |(earlier, current)| {
+        let tool = tools(level).find(|tool| tool.name == Some(current))?;
+        Some(Tool { name: Some(earlier), ..tool })
+    });
+    tools(level).chain(earlier)
+}
+
 /// The tool of that name, if a caller of this level is offered it.
 pub fn tool(level: Level, name: &str) -> Option<Tool> {
-    if let Some(found) = tools(level).find(|tool| tool.name() == name) {
+    if let Some(found) = listed_tools(level).find(|tool| tool.name() == name) {
         return Some(found);
     }
     let (_, known, renamed) = ALSO.iter().find(|(also, ..)| *also == name)?;
@@ -260,6 +281,9 @@ impl Tool {
 
     /// What it does, what it cannot do without, and its other names.
     pub fn about(&self) -> String {
+        if let Some((_, current)) = EARLIER_TOOLS.iter().find(|(name, _)| self.name == Some(name)) {
+            return format!("The earlier name of `{current}`; prefer that tool");
+        }
         let mut about = self.op.about();
         for names in self.op.alternatives() {
             let names: Vec<&str> = names.iter().map(|name| self.shown(name)).collect();
@@ -298,6 +322,12 @@ impl Tool {
                 let help = "Must be true, once the user has agreed; a dry run needs none";
                 let confirm = json!({"type": "boolean", "description": help});
                 properties.insert(CONFIRM[0].to_owned(), confirm);
+                add_earlier_name(properties, CONFIRM[1], CONFIRM[0]);
+            }
+            for (tool, earlier, current) in EARLIER_ARGUMENTS {
+                if self.name == Some(tool) {
+                    add_earlier_name(properties, earlier, current);
+                }
             }
         }
         if let Some(required) = schema.get_mut("required").and_then(Value::as_array_mut) {
@@ -367,6 +397,14 @@ impl Tool {
         // Some operations ask for it themselves.
         own.insert(CONFIRM[1].to_owned(), is_confirmed.into());
         self.op.read_as(&own, self.renamed)
+    }
+}
+
+/// Lists the argument `current` under the name `earlier` too.
+fn add_earlier_name(properties: &mut Map<String, Value>, earlier: &str, current: &str) {
+    if let Some(mut property) = properties.get(current).cloned() {
+        property["description"] = format!("The earlier name of `{current}`").into();
+        properties.insert(earlier.to_owned(), property);
     }
 }
 

@@ -54,6 +54,9 @@ pub struct Arguments {
     /// What HTTP callers must send as their bearer token
     #[arg(long, value_name = "TOKEN", env = "DANUBE_MCP_TOKEN", hide_env_values = true)]
     http_token: Option<String>,
+    /// Refuse longer answers of reading tools; 0 is no limit
+    #[arg(long, value_name = "BYTES", default_value_t = server::ANSWER_LEN_MAX)]
+    max_answer_bytes: usize,
     /// Append a line for each call to this file instead of stderr
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
@@ -62,6 +65,18 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// Gives `--token` the meaning that it had in the first release, the token of HTTP callers, if it cannot
+    /// be meant for the broker: a broker accepts only a JWT.
+    fn reassign_token(&mut self) {
+        let is_jwt = |token: &str| token.starts_with("eyJ") && token.split('.').count() == 3;
+        if self.http.is_none() || self.http_token.is_some() {
+            return;
+        }
+        let token = &mut self.security.0.token;
+        let for_http = token.take_if(|it| !it.expose().is_empty() && !is_jwt(it.expose().trim()));
+        self.http_token = for_http.map(|token| token.expose().to_owned());
+    }
+
     fn level(&self) -> Level {
         match (self.read_only, self.allow_destructive) {
             (true, _) => Level::ReadOnly,
@@ -76,11 +91,13 @@ impl Arguments {
 /// # Errors
 /// [`Exit::Usage`](crate::failure::Exit::Usage) for flags that do not go together,
 /// [`Exit::Refused`](crate::failure::Exit::Refused) when the address or the audit log cannot be used.
-pub async fn run(arguments: Arguments) -> Result<(), Failure> {
+pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
+    arguments.reassign_token();
+    let answer_len_max = arguments.max_answer_bytes;
     let level = arguments.level();
     let audit = Arc::new(Audit::open(arguments.audit_log.as_deref())?);
     let broker = ctl::broker(arguments.endpoint, arguments.security.0)?.target()?;
-    let server = move || Server::new(broker.clone(), level, Arc::clone(&audit));
+    let server = move || Server::new(broker.clone(), level, answer_len_max, Arc::clone(&audit));
     match arguments.http {
         None => stdio(server()).await,
         Some(address) => http(server, address, arguments.http_token).await,
