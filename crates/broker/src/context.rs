@@ -14,13 +14,13 @@ use crate::storage::{self, Shipper};
 use crate::topics::Topics;
 use crate::wal;
 use danube_core::position::Rfc3339;
-use danube_core::{Incarnation, Offset, SubscriptionId, TopicId, WallMs};
+use danube_core::{Incarnation, Offset, SubscriptionId, TopicId, TopicName, WallMs};
 use danube_keys::TlsServer;
 use danube_meta::Meta;
 use danube_store::{Failing, Store};
 use danube_tier::AwayDisk;
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Deref;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -34,6 +34,8 @@ pub(crate) struct Context {
     pub(crate) applying: Semaphore,
     /// What overviews found of the age of unfinished messages.
     pub(crate) ages: Mutex<Ages>,
+    /// Empty dead-letter topics that were deleted along with their topic, oldest first.
+    pub(crate) deleted_with_source: Mutex<VecDeque<TopicName>>,
 }
 
 /// Of which subscription, its first unfinished offset, and when that message was published.
@@ -67,6 +69,7 @@ impl Context {
             replaying: Mutex::default(),
             applying: Semaphore::new(1),
             ages: Mutex::default(),
+            deleted_with_source: Mutex::default(),
         });
         context.start_keeping_figures();
         audit::start(&context);

@@ -9,12 +9,18 @@ use danube_core::{Fault, TopicName};
 use danube_wire::proto::danube_admin as proto;
 use std::sync::Arc;
 
+/// Dead-letter topics that are remembered after they were deleted along with their topic.
+const REMEMBERED_MAX: usize = 100_000;
+
 pub(super) async fn call(
     context: &Arc<Context>,
     caller: Caller,
     request: proto::TopicRequest,
 ) -> Result<proto::TopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
+    if was_deleted_with_source(context, &name) {
+        return Ok(proto::TopicResponse { success: true });
+    }
     let letters = own_letters(&context.meta.view(), &name);
     let change = DeleteTopic { name: name.clone() };
     // From here on nobody loads it again; then whoever has it loaded lets go.
@@ -24,8 +30,24 @@ pub(super) async fn call(
         && context.topics.remove_if_empty(&letters, caller.by("")).await?
     {
         tracing::info!(topic = %letters, "deleted, as there were no dead letters");
+        let mut deleted = context.deleted_with_source.lock();
+        if deleted.len() == REMEMBERED_MAX {
+            deleted.pop_front();
+        }
+        deleted.push_back(letters);
     }
     Ok(proto::TopicResponse { success: true })
+}
+
+/// Returns true, once, for a dead-letter topic that went with its topic. The first release kept such a
+/// topic, so its scripts delete both, one after the other.
+fn was_deleted_with_source(context: &Context, name: &TopicName) -> bool {
+    if !name.is_dead_letter() || !context.meta.view().partitions(name).is_empty() {
+        return false;
+    }
+    let mut deleted = context.deleted_with_source.lock();
+    let at = deleted.iter().rposition(|known| known == name);
+    at.and_then(|at| deleted.remove(at)).is_some()
 }
 
 /// The topic that was made for the dead letters of this one alone.
