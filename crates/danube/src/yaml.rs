@@ -15,7 +15,7 @@ use std::fmt;
 /// # Errors
 /// What is wrong, with key and line.
 pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
-    let documents = manifest::read("", text).map_err(|problem| {
+    let documents = manifest::read_settings(text).map_err(|problem| {
         let line = problem.at.map_or_else(String::new, |at| format!(" at line {}", at.line));
         format!("{}{line}", problem.why)
     })?;
@@ -27,6 +27,16 @@ pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
         [_, second, ..] => {
             Err(format!("there is a second document at line {}; one is read", second.at.line))
         }
+    }
+}
+
+/// Parses a decimal number, or one with the prefix `0x`, `0o` or `0b`.
+fn whole_number(word: &str) -> Result<u64, std::num::ParseIntError> {
+    match word.split_at_checked(2) {
+        Some(("0x", digits)) => u64::from_str_radix(digits, 16),
+        Some(("0o", digits)) => u64::from_str_radix(digits, 8),
+        Some(("0b", digits)) => u64::from_str_radix(digits, 2),
+        _ => word.parse(),
     }
 }
 
@@ -87,7 +97,7 @@ impl<'de> Deserializer<'de> for At<'de> {
             NodeValue::Null => visitor.visit_unit(),
             NodeValue::Text(text) => visitor.visit_borrowed_str(text),
             NodeValue::Plain(word) => {
-                match (&**word, word.parse::<u64>(), word.parse::<i64>(), word.parse::<f64>()) {
+                match (&**word, whole_number(word), word.parse::<i64>(), word.parse::<f64>()) {
                     ("true" | "True" | "TRUE", ..) => visitor.visit_bool(true),
                     ("false" | "False" | "FALSE", ..) => visitor.visit_bool(false),
                     (_, Ok(whole), ..) => visitor.visit_u64(whole),
@@ -247,6 +257,16 @@ mod tests {
         .assert_eq(&text);
         assert_eq!(read::<Value>(&text), Ok(Some(document)));
         assert_eq!(write(&json!(7)), "7\n");
+    }
+
+    #[test]
+    fn aliases_cannot_multiply_without_bound() {
+        let level = |at: u32| format!("k{at}: &a{at} [*a{0}, *a{0}, *a{0}]\n", at - 1);
+        let text = |levels| "k0: &a0 x\n".to_owned() + &(1..=levels).map(level).collect::<String>();
+        let small = read::<Value>(&text(1)).expect("three copies");
+        assert_eq!(small, Some(json!({"k0": "x", "k1": ["x", "x", "x"]})));
+        let why = read::<Value>(&text(30)).expect_err("3^30 copies");
+        assert!(why.contains("aliases copy more than 1048576 bytes"), "{why}");
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub use json_schema::json_schema;
 pub use live::{fields, revision};
 pub use node::{Mark, Node, NodeValue};
 pub use plan::{Action, FieldChange, Item, Options, Plan, SchemaFacts, candidates, plan};
-pub use read::read;
+pub use read::{read, read_settings};
 
 /// What is wrong at some place of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,10 +8,13 @@ use super::declare::OBJECTS_MAX;
 use super::node::{Mark, Node, NodeValue};
 use saphyr_parser::{BufferedInput, Event, Parser, ScalarStyle, Span};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Deepest nesting.
 const DEPTH_MAX: usize = 32;
+/// Bytes that anchors and aliases of a settings file may copy.
+const COPIED_BYTES_MAX: usize = 1 << 20;
 /// Keys and values in all files of a manifest.
 pub(super) const NODES_MAX: usize = 1_000_000;
 /// Punctuation characters that the parser may read before it yields the next value. It buffers all
@@ -28,6 +31,35 @@ pub fn read(file: &str, text: &str) -> Result<Vec<Node>, Problem> {
     cut_short.map_or(Ok(nodes), Err)
 }
 
+/// Reads a settings file, in which aliases and the standard tags (`!!str`) are allowed as well.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_settings(text: &str) -> Result<Vec<Node>, Problem> {
+    let anchors = Some(Anchors::default());
+    let Documents { nodes, cut_short } = read_with("", text, &mut { NODES_MAX }, anchors)?;
+    cut_short.map_or(Ok(nodes), Err)
+}
+
+/// The values that aliases can refer to.
+#[derive(Default)]
+struct Anchors {
+    by_id: BTreeMap<usize, Node>,
+    copied_bytes: usize,
+}
+
+fn size_in_memory(node: &Node) -> usize {
+    let inner = match &node.value {
+        NodeValue::Null => 0,
+        NodeValue::Plain(text) | NodeValue::Text(text) => text.len(),
+        NodeValue::List(nodes) => nodes.iter().map(size_in_memory).sum(),
+        NodeValue::Map(pairs) => {
+            pairs.iter().map(|(key, value)| size_in_memory(key) + size_in_memory(value)).sum()
+        }
+    };
+    size_of::<Node>() + inner
+}
+
 /// The documents of a file, as far as they were read.
 pub(super) struct Documents {
     pub(super) nodes: Vec<Node>,
@@ -40,6 +72,15 @@ pub(super) fn read_within(
     file: &str,
     text: &str,
     nodes_left: &mut usize,
+) -> Result<Documents, Problem> {
+    read_with(file, text, nodes_left, None)
+}
+
+fn read_with(
+    file: &str,
+    text: &str,
+    nodes_left: &mut usize,
+    anchors: Option<Anchors>,
 ) -> Result<Documents, Problem> {
     let lookahead = Cell::new(0);
     let chars = with_document_start(text).into_iter().flat_map(str::chars).take_while(|c| {
@@ -54,6 +95,7 @@ pub(super) fn read_within(
         line: 1,
         nodes_left,
         cut_short: None,
+        anchors,
     };
     let mut nodes = Vec::new();
     while reader.cut_short.is_none() {
@@ -86,6 +128,8 @@ struct Reader<'a, I: Iterator<Item = char> + 'a> {
     /// Where the last event ended.
     line: usize,
     nodes_left: &'a mut usize,
+    /// `None` where aliases and tags are refused.
+    anchors: Option<Anchors>,
     cut_short: Option<Problem>,
 }
 
@@ -142,23 +186,27 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
                 self.cut_short = Some(self.problem(line, why));
             }
         }
-        let tagged = |tag: bool| match tag {
-            true => Err(self.problem(line, "tags such as `!name` mean nothing here; leave it out")),
-            false => Ok(()),
+        let (anchor, tag) = match &event {
+            Event::Scalar(_, _, anchor, tag)
+            | Event::SequenceStart(anchor, tag)
+            | Event::MappingStart(anchor, tag) => (*anchor, tag.as_deref()),
+            _ => (0, None),
         };
+        if tag.is_some_and(|tag| self.anchors.is_none() || !tag.is_yaml_core_schema()) {
+            return Err(self.problem(line, "tags such as `!name` mean nothing here; leave it out"));
+        }
+        let is_text = tag.is_some_and(|tag| tag.suffix == "str");
+        let is_alias = matches!(event, Event::Alias(_));
         let value = match event {
-            Event::Scalar(text, style, _, tag) => {
-                tagged(tag.is_some())?;
-                match style {
-                    ScalarStyle::Plain if matches!(&*text, "" | "~" | "null" | "Null" | "NULL") => {
-                        NodeValue::Null
-                    }
-                    ScalarStyle::Plain => NodeValue::Plain(text.into_owned()),
-                    _ => NodeValue::Text(text.into_owned()),
+            Event::Scalar(text, ..) if is_text => NodeValue::Text(text.into_owned()),
+            Event::Scalar(text, style, ..) => match style {
+                ScalarStyle::Plain if matches!(&*text, "" | "~" | "null" | "Null" | "NULL") => {
+                    NodeValue::Null
                 }
-            }
-            Event::SequenceStart(_, tag) => {
-                tagged(tag.is_some())?;
+                ScalarStyle::Plain => NodeValue::Plain(text.into_owned()),
+                _ => NodeValue::Text(text.into_owned()),
+            },
+            Event::SequenceStart(..) => {
                 let mut nodes = Vec::new();
                 while self.has_room(line, nodes.len()) {
                     match self.next()? {
@@ -168,8 +216,7 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
                 }
                 NodeValue::List(nodes)
             }
-            Event::MappingStart(_, tag) => {
-                tagged(tag.is_some())?;
+            Event::MappingStart(..) => {
                 let mut pairs = Vec::new();
                 while self.has_room(line, pairs.len()) {
                     let key = match self.next()? {
@@ -183,11 +230,26 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
                 }
                 NodeValue::Map(pairs)
             }
-            Event::Alias(_) => {
-                return Err(self.problem(line, "aliases are not taken; write the value out"));
-            }
+            Event::Alias(id) => match self.anchors.as_ref().and_then(|it| it.by_id.get(&id)) {
+                Some(node) => node.value.clone(),
+                None => {
+                    return Err(self.problem(line, "aliases are not taken; write the value out"));
+                }
+            },
             _ => return Err(self.problem(line, "the document ends in the middle of a value")),
         };
-        Ok(Node { at, value })
+        let node = Node { at, value };
+        // The parser numbers anchors from 1.
+        if let Some(anchors) = self.anchors.as_mut().filter(|_| is_alias || anchor > 0) {
+            anchors.copied_bytes += size_in_memory(&node);
+            if anchors.copied_bytes > COPIED_BYTES_MAX {
+                let why = format!("aliases copy more than {COPIED_BYTES_MAX} bytes; use fewer");
+                return Err(self.problem(line, why));
+            }
+            if anchor > 0 {
+                anchors.by_id.insert(anchor, node.clone());
+            }
+        }
+        Ok(node)
     }
 }
