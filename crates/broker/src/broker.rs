@@ -264,6 +264,9 @@ impl Broker {
                 tracing::error!(%error, "the console is not served any more");
             }
         });
+        if let Some((listener, address)) = listeners.extra_admin {
+            self.serve_grpc(all.clone(), listener, for_clients, address);
+        }
         match listeners.admin {
             None => self.serve_grpc(all, listeners.broker, for_clients, at.broker),
             Some(listener) => {
@@ -408,6 +411,7 @@ pub(crate) fn server() -> Server {
 struct Listeners {
     broker: TcpListener,
     admin: Option<TcpListener>,
+    extra_admin: Option<(TcpListener, SocketAddr)>,
     http: TcpListener,
     /// For other brokers.
     raft: Option<TcpListener>,
@@ -429,8 +433,27 @@ impl Listeners {
             Some(cluster) => Some(bind("raft", cluster.raft_addr).await?.0),
             None => None,
         };
+        // Bound last, so that it never takes the port of a listener that is required.
+        let extra_admin = match options.extra_admin_addr.filter(|_| admin.is_none()) {
+            Some(address) => bind_extra_admin(address).await,
+            None => None,
+        };
         let addresses = Addresses { broker: broker_addr, admin: admin_addr, http: http_addr };
-        Ok(Listeners { broker, admin, http, raft, addresses })
+        Ok(Listeners { broker, admin, extra_admin, http, raft, addresses })
+    }
+}
+
+/// Binds the extra administration address. Failing is no error: another broker may have it.
+async fn bind_extra_admin(address: SocketAddr) -> Option<(TcpListener, SocketAddr)> {
+    match bind("extra-admin", address).await {
+        Ok((listener, address)) => {
+            tracing::info!(%address, "administration is also served at the extra address");
+            Some((listener, address))
+        }
+        Err(error) => {
+            tracing::info!("{error}; administration is served at the broker address only");
+            None
+        }
     }
 }
 

@@ -26,6 +26,9 @@ pub struct BrokerOptions {
     pub broker_addr: SocketAddr,
     /// Where administrators connect instead. Port 0 takes a free one.
     pub admin_addr: Option<SocketAddr>,
+    /// A second address that serves everything `broker_addr` does, for administration tools that expect
+    /// port 50051. It is skipped if it is taken, or if `admin_addr` is given.
+    pub extra_admin_addr: Option<SocketAddr>,
     /// Where people and Prometheus connect (HTTP). Port 0 takes a free one.
     pub http_addr: SocketAddr,
     /// `host:port` under which clients reach `broker_addr` from where they are; the bound address
@@ -219,6 +222,7 @@ impl BrokerOptions {
         BrokerOptions {
             data_dir: data_dir.to_owned(),
             broker_addr: free,
+            extra_admin_addr: None,
             http_addr: free,
             ..BrokerOptions::default()
         }
@@ -233,6 +237,7 @@ impl Default for BrokerOptions {
             wal_dir: None,
             broker_addr: local(6650),
             admin_addr: None,
+            extra_admin_addr: Some(local(50051)),
             http_addr: local(8080),
             advertised_addr: None,
             connect_url: None,

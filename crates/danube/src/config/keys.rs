@@ -73,6 +73,11 @@ pub const KEYS: &[Key] = &[
         Kind::Text,
         "Where `danube ctl` connects instead, if administration is to have a port of its own.",
     ),
+    key(
+        "extra_admin_addr",
+        Kind::Text,
+        "A second address that serves what `broker_addr` does, for administration tools that expect port 50051; `off` for none. The host `0.0.0.0` stands for the host of `broker_addr`. It is skipped if it is taken, or if `admin_addr` is set.",
+    ),
     key("http_addr", Kind::Text, "Where `/healthz`, `/readyz`, `/metrics` and the console are."),
     key(
         "advertised_addr",

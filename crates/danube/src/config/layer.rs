@@ -40,6 +40,9 @@ pub struct Layer {
     /// Where `danube ctl` connects instead, `address:port`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_addr: Option<String>,
+    /// A second address for administration, `address:port` or `off`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub extra_admin_addr: Option<String>,
     /// Where the console, `/healthz`, `/readyz` and `/metrics` are, `address:port`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http_addr: Option<String>,
@@ -255,6 +258,7 @@ impl Source {
             wal_dir: options.wal_dir.clone(),
             broker_addr: Some(options.broker_addr.to_string()),
             admin_addr: options.admin_addr.map(|address| address.to_string()),
+            extra_admin_addr: options.extra_admin_addr.map(|address| address.to_string()),
             http_addr: Some(options.http_addr.to_string()),
             advertised_addr: options.advertised_addr.clone(),
             connect_url: options.connect_url.clone(),

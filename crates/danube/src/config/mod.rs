@@ -62,6 +62,10 @@ pub struct Flags {
     /// Where `danube ctl` connects instead, for administration with a port of its own
     #[arg(long, value_name = "ADDR:PORT")]
     pub admin_addr: Option<String>,
+    /// Without --admin-addr, a second address for `danube ctl` if it is free, or off [default:
+    /// 127.0.0.1:50051]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub extra_admin_addr: Option<String>,
     /// Where the console, /healthz, /readyz and /metrics are [default: 127.0.0.1:8080]
     #[arg(long, alias = "prom-exporter", value_name = "ADDR:PORT")]
     pub http_addr: Option<String>,
@@ -201,6 +205,9 @@ impl Flags {
                 layer.broker_addr = Some(value);
             }),
             text("--admin-addr", &self.admin_addr, |layer, value| layer.admin_addr = Some(value)),
+            text("--extra-admin-addr", &self.extra_admin_addr, |layer, value| {
+                layer.extra_admin_addr = Some(value);
+            }),
             text("--http-addr", &self.http_addr, |layer, value| layer.http_addr = Some(value)),
             text("--connect-url", &self.connect_url, |layer, value| {
                 layer.connect_url = Some(value)

@@ -5,8 +5,8 @@ use super::layer::Layer;
 use super::{LogFormat, Settings, auth};
 use crate::failure::Failure;
 use danube_broker::{
-    BrokerOptions, ClusterOptions, DispatchOptions, Logs, MetricsOptions, Policies, Quota,
-    SecurityOptions, StorageOptions,
+    BrokerOptions, CONSENSUS_LOG_TARGET, ClusterOptions, DispatchOptions, Logs, MetricsOptions,
+    Policies, Quota, SecurityOptions, StorageOptions,
 };
 use danube_console::Access;
 use danube_core::{Intent, NamespaceName};
@@ -31,11 +31,16 @@ const SERIES_MAX: u32 = 10_000;
 pub const LEVELS: &str = "use `error`, `warn`, `info`, `debug` or `trace`, or directives such as \
                           `info,danube_broker=debug`";
 
-/// The first part of `directives` that stands alone and is no level. The filter would take it for
-/// the name of a module, and log nothing else.
+/// Libraries that log, and whose names could be mistaken for a misspelt level.
+const LOGGING_CRATES: [&str; 8] =
+    ["axum", "danube", "h2", "hyper", "rustls", "tonic", "tower", CONSENSUS_LOG_TARGET];
+
+/// Returns the first part of `directives` that stands alone and is neither a level nor a module. The
+/// filter would take it for a module, and log nothing else.
 pub fn unknown_level(directives: &str) -> Option<&str> {
     let alone = directives.split(',').map(str::trim).filter(|part| !part.contains(['=', '[']));
-    alone.into_iter().find(|part| part.parse::<LevelFilter>().is_err())
+    let is_module = |part: &str| part.contains(['_', ':']) || LOGGING_CRATES.contains(&part);
+    alone.into_iter().find(|part| part.parse::<LevelFilter>().is_err() && !is_module(part))
 }
 
 /// Checks every value.
@@ -55,6 +60,14 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let http_addr = check.address("http_addr", &given(layer.http_addr))?;
     let admin_addr =
         layer.admin_addr.map(|address| check.address("admin_addr", &address)).transpose()?;
+    let extra_admin_addr = layer.extra_admin_addr.filter(|address| address != "off");
+    let extra_admin_addr =
+        extra_admin_addr.map(|address| check.address("extra_admin_addr", &address)).transpose()?;
+    let extra_admin_addr = extra_admin_addr.filter(|_| admin_addr.is_none()).map(|extra| {
+        // The image sets 0.0.0.0, which must not expose a broker that was told to listen on one host.
+        let ip = if extra.ip().is_unspecified() { broker_addr.ip() } else { extra.ip() };
+        SocketAddr::new(ip, extra.port())
+    });
     // The same address again is the port that both have anyway.
     let admin_addr = admin_addr.filter(|admin| *admin != broker_addr || admin.port() == 0);
     check.apart(("http_addr", http_addr), ("broker_addr", broker_addr))?;
@@ -109,6 +122,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         wal_dir: layer.wal_dir,
         broker_addr,
         admin_addr,
+        extra_admin_addr,
         http_addr,
         advertised_addr,
         connect_url,

@@ -70,6 +70,16 @@ fn flags_win_over_environment_over_file_over_defaults() {
 }
 
 #[test]
+fn the_extra_admin_address_is_no_more_exposed_than_the_broker_address() {
+    for (broker, extra) in [("0.0.0.0:1", "0.0.0.0:2"), ("127.0.0.1:1", "127.0.0.1:2")] {
+        let environment =
+            [("DANUBE_BROKER_ADDR", broker), ("DANUBE_EXTRA_ADMIN_ADDR", "0.0.0.0:2")];
+        let settings = load(&Flags::default(), &environment).expect("well formed");
+        assert_eq!(settings.broker.extra_admin_addr, extra.parse().ok());
+    }
+}
+
+#[test]
 fn the_environment_names_the_file_and_a_flag_names_another() {
     let (one, two) = (file("data_dir: one\n"), file("data_dir: two\n"));
     let named = one.path().display().to_string();
@@ -130,7 +140,7 @@ fn a_file_that_is_wrong_says_where() {
     in_file(
         "data_dir: d\ndata_dirs: d\n",
         expect![[r#"
-            config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `http_addr`, `advertised_addr`, `connect_url`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `auth`, `dispatch`, `storage`, `policies`, `metrics` at line 2
+            config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `extra_admin_addr`, `http_addr`, `advertised_addr`, `connect_url`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `auth`, `dispatch`, `storage`, `policies`, `metrics` at line 2
             help: mend or remove the key; a key of a section stands indented under its name"#]],
     );
     in_file(

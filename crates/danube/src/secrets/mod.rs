@@ -27,7 +27,10 @@ use zeroize::Zeroizing;
 pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<Follow>, Failure> {
     let (follow, tokens, super_admins, authority) = match auth {
         Auth::None { insecure } => {
-            let mut reached = [Some(options.broker_addr), options.admin_addr].into_iter().flatten();
+            let mut reached =
+                [Some(options.broker_addr), options.admin_addr, options.extra_admin_addr]
+                    .into_iter()
+                    .flatten();
             let beyond = reached.find(|address| !address.ip().is_loopback());
             if let Some(address) = beyond.filter(|_| !insecure) {
                 tracing::warn!(

@@ -5,6 +5,7 @@
 #[path = "../it/harness.rs"]
 mod harness;
 
+mod admin_port;
 mod recorder;
 mod records;
 mod scripts;

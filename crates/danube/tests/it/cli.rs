@@ -62,57 +62,59 @@ fn help_of_start() {
             Usage: danube start [OPTIONS]
 
             Options:
-                  --mode <MODE>                  How this broker runs: standalone, or cluster: as one of several
-                                                 [default: standalone]
-                  --raft-addr <ADDR:PORT>        Where other brokers of the cluster connect [default: port 7650
-                                                 of the broker address]
-                  --seed-nodes <ADDRS>           The brokers that form the cluster together, with this one:
-                                                 host:port of each for the others
-                  --join                         Wait until this broker is added to a cluster: danube ctl
-                                                 cluster add-node
-                  --data-dir <DIR>               Where everything is kept [default: ./danube-data]
-                  --wal-dir <DIR>                Where the log is kept, if not in the data directory
-                  --broker-addr <ADDR:PORT>      Where clients and `danube ctl` connect; port 0 picks a free one
-                                                 [default: 127.0.0.1:6650]
-                  --admin-addr <ADDR:PORT>       Where `danube ctl` connects instead, for administration with a
-                                                 port of its own
-                  --http-addr <ADDR:PORT>        Where the console, /healthz, /readyz and /metrics are [default:
-                                                 127.0.0.1:8080]
-                  --advertised-addr <HOST:PORT>  What clients are told to connect to, if not the broker address
-                  --connect-url <HOST:PORT>      Where clients connect instead, such as a proxy; other brokers
-                                                 do not
-                  --console <HOW>                What the console may do: on, read-only, off, or auto: on where
-                                                 only this machine reaches it, else read-only [default: auto]
-                  --config-file <FILE>           A YAML file with any of these and more keys
-                  --recovery-config <FILE>       The same, which wins over flags, for a bad day: its seed_nodes
-                                                 are all that is left of the cluster
-                  --log-format <FORMAT>          How log lines on stderr look: text or json [default: text]
-                  --log-level <LEVEL>            What is logged: a level, or directives such as
-                                                 info,danube_broker=debug [default: info]
-                  --otlp-endpoint <URL>          Where traces go (OTLP over gRPC), such as
-                                                 http://localhost:4317; off without it
-                  --auth-mode <MODE>             Who is let in: none (anybody), auto-tls (who has a token; all
-                                                 it takes is made), or tls [default: none]
-                  --tls-cert <FILE>              In mode tls, the broker's certificate (PEM)
-                  --tls-key <FILE>               In mode tls, the key of that certificate (PEM)
-                  --ca-cert <FILE>               In mode tls, the certificate of the authority that it comes
-                                                 from (PEM)
-                  --jwt-secret <SECRET>          In mode tls, what tokens are signed with; other users of this
-                                                 machine can read flags
-                  --jwt-secret-file <FILE>       In mode tls, the file with what tokens are signed with
-                  --super-admins <NAMES>         Users who may do anything without a role
-                  --insecure                     Say that you know that anybody who reaches the broker may do
-                                                 anything
-                  --restore-from <URL>           On a machine that has no log yet, go on with the one that was
-                                                 stored here: s3://bucket/prefix, gs://bucket/prefix,
-                                                 az://container/prefix or file:///mnt/shared
-                  --store-option <NAME=VALUE>    How to get in there, such as endpoint=http://127.0.0.1:9000
-                  --restore-owner <STATE>        What has become of the broker that wrote it: gone; ended: it
-                                                 may live, and its log is taken away from it; stays: it goes on,
-                                                 and this is a copy [default: gone]
-                  --restore-buffer <URL>         Where the write buffer is that has the newest messages, if it
-                                                 is not where it was; none: do without them
-              -h, --help                         Print help"#]],
+                  --mode <MODE>                   How this broker runs: standalone, or cluster: as one of
+                                                  several [default: standalone]
+                  --raft-addr <ADDR:PORT>         Where other brokers of the cluster connect [default: port 7650
+                                                  of the broker address]
+                  --seed-nodes <ADDRS>            The brokers that form the cluster together, with this one:
+                                                  host:port of each for the others
+                  --join                          Wait until this broker is added to a cluster: danube ctl
+                                                  cluster add-node
+                  --data-dir <DIR>                Where everything is kept [default: ./danube-data]
+                  --wal-dir <DIR>                 Where the log is kept, if not in the data directory
+                  --broker-addr <ADDR:PORT>       Where clients and `danube ctl` connect; port 0 picks a free
+                                                  one [default: 127.0.0.1:6650]
+                  --admin-addr <ADDR:PORT>        Where `danube ctl` connects instead, for administration with a
+                                                  port of its own
+                  --extra-admin-addr <ADDR:PORT>  Without --admin-addr, a second address for `danube ctl` if it
+                                                  is free, or off [default: 127.0.0.1:50051]
+                  --http-addr <ADDR:PORT>         Where the console, /healthz, /readyz and /metrics are
+                                                  [default: 127.0.0.1:8080]
+                  --advertised-addr <HOST:PORT>   What clients are told to connect to, if not the broker address
+                  --connect-url <HOST:PORT>       Where clients connect instead, such as a proxy; other brokers
+                                                  do not
+                  --console <HOW>                 What the console may do: on, read-only, off, or auto: on where
+                                                  only this machine reaches it, else read-only [default: auto]
+                  --config-file <FILE>            A YAML file with any of these and more keys
+                  --recovery-config <FILE>        The same, which wins over flags, for a bad day: its seed_nodes
+                                                  are all that is left of the cluster
+                  --log-format <FORMAT>           How log lines on stderr look: text or json [default: text]
+                  --log-level <LEVEL>             What is logged: a level, or directives such as
+                                                  info,danube_broker=debug [default: info]
+                  --otlp-endpoint <URL>           Where traces go (OTLP over gRPC), such as
+                                                  http://localhost:4317; off without it
+                  --auth-mode <MODE>              Who is let in: none (anybody), auto-tls (who has a token; all
+                                                  it takes is made), or tls [default: none]
+                  --tls-cert <FILE>               In mode tls, the broker's certificate (PEM)
+                  --tls-key <FILE>                In mode tls, the key of that certificate (PEM)
+                  --ca-cert <FILE>                In mode tls, the certificate of the authority that it comes
+                                                  from (PEM)
+                  --jwt-secret <SECRET>           In mode tls, what tokens are signed with; other users of this
+                                                  machine can read flags
+                  --jwt-secret-file <FILE>        In mode tls, the file with what tokens are signed with
+                  --super-admins <NAMES>          Users who may do anything without a role
+                  --insecure                      Say that you know that anybody who reaches the broker may do
+                                                  anything
+                  --restore-from <URL>            On a machine that has no log yet, go on with the one that was
+                                                  stored here: s3://bucket/prefix, gs://bucket/prefix,
+                                                  az://container/prefix or file:///mnt/shared
+                  --store-option <NAME=VALUE>     How to get in there, such as endpoint=http://127.0.0.1:9000
+                  --restore-owner <STATE>         What has become of the broker that wrote it: gone; ended: it
+                                                  may live, and its log is taken away from it; stays: it goes
+                                                  on, and this is a copy [default: gone]
+                  --restore-buffer <URL>          Where the write buffer is that has the newest messages, if it
+                                                  is not where it was; none: do without them
+              -h, --help                          Print help"#]],
     );
 }
 

@@ -265,6 +265,8 @@ fn command_under(under: &[String]) -> Command {
             command.env_remove(name);
         }
     }
+    // Tests run in parallel, and beside a developer's own broker: none takes the fixed port 50051.
+    command.env("DANUBE_EXTRA_ADMIN_ADDR", "off");
     command
 }
 
