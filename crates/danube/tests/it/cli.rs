@@ -148,12 +148,13 @@ fn help_of_produce() {
                       The text to publish; JSON where an Avro or Protobuf schema encodes it
 
               -f, --file <FILE>
-                      The file to publish, as it is; where a schema encodes, each line of it is a message in
-                      JSON. Without --message and --file, each line of standard input that is not empty is a
-                      message
+                      The file to publish, as it is; with an Avro, Protobuf or JSON schema, each JSON document
+                      in it is a message. Without --message and --file, each line of standard input that is not
+                      empty is a message
 
                   --schema-subject <SUBJECT>
-                      The schema subject that messages follow; JSON is encoded by an Avro or Protobuf schema
+                      The schema subject that messages follow; JSON is encoded by an Avro or Protobuf schema,
+                      and checked by any other
 
                   --schema-version <N>
                       Follow this version [default: the latest]
@@ -167,6 +168,16 @@ fn help_of_produce() {
 
                   --schema-type <TYPE>
                       The type of that definition: avro, json_schema, protobuf, string, number or bytes
+
+                  --no-validate
+                      Do not check payloads against a JSON, string or number schema before sending them
+
+                  --avro-json <FORM>
+                      The JSON form of Avro values: logical types as text (`natural`), as their underlying types
+                      (`underlying`), or the JSON encoding of the specification (`spec`)
+
+                      [default: natural]
+                      [possible values: natural, underlying, spec]
 
               -a, --attributes <KEY=VALUE,…>
                       Attributes, such as `source=app-1,priority=high`
@@ -326,6 +337,13 @@ fn help_of_consume() {
 
                   --no-decode
                       Print payloads as they are, also those that an Avro or Protobuf schema decodes
+
+                  --avro-json <FORM>
+                      The JSON form of Avro values: logical types as text (`natural`), as their underlying types
+                      (`underlying`), or the JSON encoding of the specification (`spec`)
+
+                      [default: natural]
+                      [possible values: natural, underlying, spec]
 
                   --wire <WIRE>
                       The protocol to speak
