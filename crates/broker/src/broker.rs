@@ -15,6 +15,7 @@ use crate::connections::{self, Connections, Door, Seats};
 use crate::context::Context;
 use crate::data_dir;
 use crate::doors;
+use crate::health;
 use crate::http::{self, BrowserGuard};
 use crate::inside::{self, Called, Inside};
 use crate::node::Addresses;
@@ -22,6 +23,7 @@ use crate::options::BrokerOptions;
 use crate::peer::{self, Peer};
 use crate::rpc::Rpc;
 use crate::schema::{NativeSchemas, Registry};
+use crate::services::Services;
 use crate::stream;
 use crate::tasks;
 use danube_catalog::change::{
@@ -238,7 +240,8 @@ impl Broker {
         let registry = SchemaRegistryServer::new(Registry::new(Arc::clone(&self.context.schemas)));
         let rpc = Rpc::new(Arc::clone(&self.context));
         let producers = ProducerServiceServer::new(rpc.clone());
-        let clients = Routes::new(producers.max_decoding_message_size(REQUEST_LEN_MAX))
+        let clients = Services::default()
+            .add_service(producers.max_decoding_message_size(REQUEST_LEN_MAX))
             .add_service(ConsumerServiceServer::new(rpc.clone()))
             .add_service(DiscoveryServer::new(rpc.clone()))
             .add_service(HealthCheckServer::new(rpc.clone()))
@@ -251,14 +254,14 @@ impl Broker {
             Some(_) => {
                 let peers = cluster::peers::serve(&self.context.topics)
                     .merge(cluster::tunnel::serve(&self.context));
-                Routes::from(clients.into_axum_router().merge(peers))
+                clients.merge_unlisted(peers)
             }
             None => clients,
         };
         let at = listeners.addresses;
         let all = self.administration(clients.clone());
         let stop = self.stop.clone().cancelled_owned();
-        let inside = Server::builder().add_routes(all.clone());
+        let inside = Server::builder().add_routes(all.clone().into_internal_routes());
         self.servers.spawn(async move {
             if let Err(error) = inside.serve_with_incoming_shutdown(called, stop).await {
                 tracing::error!(%error, "the console is not served any more");
@@ -272,7 +275,9 @@ impl Broker {
             Some(listener) => {
                 self.serve_grpc(clients, listeners.broker, for_clients, at.broker);
                 let admins = self.administration(
-                    Routes::new(registry).add_service(tasks::server(&self.context)),
+                    Services::default()
+                        .add_service(registry)
+                        .add_service(tasks::server(&self.context)),
                 );
                 self.serve_grpc(admins, listener, for_admins, at.admin);
             }
@@ -290,7 +295,7 @@ impl Broker {
     }
 
     /// What administrators ask, beside `others`.
-    fn administration(&self, others: Routes) -> Routes {
+    fn administration(&self, others: Services) -> Services {
         let admin = Admin::new(Arc::clone(&self.context));
         // Two services take manifests, which may exceed the 4 MiB that gRPC allows by default.
         others
@@ -306,19 +311,20 @@ impl Broker {
 
     fn serve_grpc(
         &mut self,
-        routes: Routes,
+        services: Services,
         listener: TcpListener,
         seats: &Arc<Seats>,
         here: SocketAddr,
     ) {
-        let router = doors::tell_strangers(routes, here, self.addresses());
+        let router =
+            doors::tell_strangers(services.into_routes(&self.context), here, self.addresses());
         let router = BrowserGuard::of_broker(here, &self.context.options).protect_grpc(router);
         let tls = if self.context.brokers.is_some() {
             TlsServer::mutual_config
         } else {
             TlsServer::config
         };
-        self.serve_at(router, |_, _| false, tls, listener, seats);
+        self.serve_at(router, |_, path| health::PATHS.contains(&path), tls, listener, seats);
     }
 
     /// `may_be_read` says what is served without TLS where TLS is spoken.

@@ -4,9 +4,9 @@
 
 use crate::broker::{StartError, server};
 use crate::connections::{Door, Seats};
+use crate::health::Readiness;
 use crate::http::BrowserGuard;
 use crate::options::BrokerOptions;
-use axum::Router;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -16,6 +16,7 @@ use danube_meta::Waiting;
 use danube_wire::proto::danube_admin as proto;
 use danube_wire::unary;
 use std::convert::Infallible;
+use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -40,7 +41,10 @@ pub(super) async fn serve(
         let copy = rustix::io::dup(door).map_err(|error| failed(error.into()))?;
         let copy = TcpListener::from_std(copy.into()).map_err(failed)?;
         let (ready, rest, raft) = (told.clone(), told.clone(), raft_addr.to_owned());
-        let router = Router::new()
+        let (is_ready, services) = (Arc::new(|| false), Arc::new([]));
+        let health = Readiness { is_ready, services, stopping: over.clone() }.into_server();
+        let router = Routes::new(health)
+            .into_axum_router()
             .route("/healthz", get(|| async { "ok\n" }))
             .route("/readyz", get(move || async move { refuse_http(&ready) }))
             .fallback(move |request: Request| answer(rest.clone(), raft.clone(), request));

@@ -35,15 +35,20 @@ pub(crate) fn router(context: Arc<Context>) -> Router {
         .with_state(context)
 }
 
-async fn ready(State(context): State<Arc<Context>>) -> impl IntoResponse {
+/// Returns why the broker is not ready, or `None` if it is.
+pub(crate) fn why_not_ready(context: &Arc<Context>) -> Option<String> {
     if context.stopping.is_cancelled() {
-        return (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned());
+        return Some("stopping".to_owned());
     }
     let cut_off = || context.given_up().map(str::to_owned);
     // Alone it serves what there is; in a cluster it would send calls to owners of the past.
     let stale =
         || context.brokers.as_ref().and(context.meta.failure()).map(|it| it.message.clone());
-    match context.log_failing().or_else(stale).or_else(cut_off) {
+    context.log_failing().or_else(stale).or_else(cut_off)
+}
+
+async fn ready(State(context): State<Arc<Context>>) -> impl IntoResponse {
+    match why_not_ready(&context) {
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         None => (StatusCode::OK, "ready\n".to_owned()),
     }

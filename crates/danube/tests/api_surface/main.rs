@@ -4,6 +4,7 @@
 //! [`records`] compares today's sources with the facts in `compat/surface`. [`programs`] has programs written
 //! against each release. `compat/surface/README.md` says how to record a release.
 
+mod conventions;
 #[path = "../it/harness.rs"]
 mod harness;
 mod programs;
