@@ -19,7 +19,7 @@ pub fn facts(root: &Path, generated: &Path) -> Facts {
     facts_of_crates(
         root,
         generated,
-        &["core", "sdk", "wire"],
+        &["core", "schema", "sdk", "wire"],
         &["danube_sdk", "danube_wire::proto"],
     )
 }
