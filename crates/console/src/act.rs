@@ -73,8 +73,10 @@ async fn carry_out(shared: &Shared, request: &Request, op: &'static Op) -> Resul
         return Ok(Done::Page(Box::new(page)));
     }
     let line = op.command_line(&arguments);
+    let logged = op.command_line(&without_message_content(&arguments));
     let result = shared.admin.run(op, arguments).await;
     if changes {
+        let line = logged;
         match &result {
             Ok(_) => tracing::info!(line, "done from the console"),
             Err(problem) => {
@@ -98,6 +100,16 @@ async fn carry_out(shared: &Shared, request: &Request, op: &'static Op) -> Resul
         Some(path) => with_more(&path, OUTCOME, &number.to_string()),
         None => format!("/outcomes/{number}"),
     }))
+}
+
+/// Replaces the arguments that become part of a message. Reading the log does not need `ReadPayload`.
+fn without_message_content(arguments: &Map<String, Value>) -> Map<String, Value> {
+    const CONTENT: [&str; 6] = ["message", "payload", "key", "attribute", "answer", "default"];
+    let mut arguments = arguments.clone();
+    for (_, value) in arguments.iter_mut().filter(|(name, _)| CONTENT.contains(&name.as_str())) {
+        *value = "<omitted>".into();
+    }
+    arguments
 }
 
 /// The page of the topic that was made.
@@ -203,4 +215,22 @@ pub(crate) fn verb(op: &Op) -> String {
 pub(crate) fn name(op: &Op) -> String {
     let (noun, verb) = (op.spec.path.0, verb(op));
     if noun.is_empty() { capital(&verb) } else { format!("{}: {verb}", capital(noun)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_logged_command_has_no_message_content() {
+        let op = find("topics", "publish").expect("an operation");
+        let arguments =
+            json!({ "topic": "/a/t", "message": "pay", "key": "k", "attribute": ["a=b"] });
+        let arguments = without_message_content(arguments.as_object().expect("an object"));
+        assert_eq!(
+            op.command_line(&arguments),
+            "danube ctl topics publish /a/t --message '<omitted>' --key '<omitted>' --attribute '<omitted>'"
+        );
+    }
 }
