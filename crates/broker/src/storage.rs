@@ -395,7 +395,8 @@ impl Shipper {
 
     async fn ship(&self, storage: &Storage, cutter: Cutter, bases: Bases) -> Result<(), Failed> {
         let place = place_made(storage, self.meta.node())?;
-        let (store, pulse) = watch(&place)?;
+        let secrets = storage.clone();
+        let (store, pulse) = watch(&place, move |text| secrets.redact(text))?;
         self.shared.set(State::Beginning(Arc::clone(&pulse)));
         let run = begin(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
         self.rejoin().await;

@@ -19,6 +19,7 @@ mod owner;
 mod pack;
 mod place;
 mod probe;
+mod redacted;
 mod restore;
 mod retire;
 mod ship;

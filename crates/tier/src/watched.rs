@@ -5,6 +5,7 @@
 
 use crate::causes::with_causes;
 use crate::place::{Backend, Place, PlaceError, Store};
+use crate::redacted::Redacted;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -109,12 +110,16 @@ impl Drop for Asked<'_> {
     }
 }
 
-/// The store at `place`, of which it is known how it answers.
+/// The store at `place`, of which it is known how it answers. Its errors pass through `redact`, because a server may
+/// echo the credentials of a request.
 ///
 /// # Errors
 /// As [`Place::open`].
-pub fn watch(place: &Place) -> Result<(Store, Arc<Pulse>), PlaceError> {
-    let store = place.open()?;
+pub fn watch(
+    place: &Place,
+    redact: impl Fn(&str) -> String + Send + Sync + 'static,
+) -> Result<(Store, Arc<Pulse>), PlaceError> {
+    let store = Arc::new(Redacted::new(place.open()?, redact));
     let home = (place.backend() == Backend::Filesystem).then(|| {
         let path = PathBuf::from(place.root());
         (identity(&path), path)

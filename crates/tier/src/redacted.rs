@@ -1,0 +1,114 @@
+//! An object store whose errors contain no credentials. S3, for one, echoes a session token that it refuses.
+
+use crate::causes::with_causes;
+use crate::place::Store;
+use async_trait::async_trait;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+};
+use std::fmt;
+use std::sync::Arc;
+
+type Redact = Arc<dyn Fn(&str) -> String + Send + Sync>;
+
+pub(crate) struct Redacted {
+    store: Store,
+    redact: Redact,
+}
+
+impl Redacted {
+    pub(crate) fn new(
+        store: Store,
+        redact: impl Fn(&str) -> String + Send + Sync + 'static,
+    ) -> Redacted {
+        Redacted { store, redact: Arc::new(redact) }
+    }
+
+    /// Returns the function that redacts an error and keeps its kind.
+    fn cleaner(&self) -> impl Fn(Error) -> Error + Send + use<> {
+        let redact = Arc::clone(&self.redact);
+        move |mut error| {
+            if let Error::Generic { source, .. }
+            | Error::PermissionDenied { source, .. }
+            | Error::Unauthenticated { source, .. } = &mut error
+            {
+                let text = with_causes(&**source);
+                let redacted = redact(&text);
+                if redacted != text {
+                    *source = redacted.into();
+                }
+            }
+            error
+        }
+    }
+}
+
+impl fmt::Debug for Redacted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.store, f)
+    }
+}
+
+impl fmt::Display for Redacted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.store, f)
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Redacted {
+    async fn put_opts(&self, at: &Path, bytes: PutPayload, how: PutOptions) -> Result<PutResult> {
+        self.store.put_opts(at, bytes, how).await.map_err(self.cleaner())
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        at: &Path,
+        how: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        self.store.put_multipart_opts(at, how).await.map_err(self.cleaner())
+    }
+
+    async fn get_opts(&self, at: &Path, how: GetOptions) -> Result<GetResult> {
+        self.store.get_opts(at, how).await.map_err(self.cleaner())
+    }
+
+    fn delete_stream(
+        &self,
+        objects: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        self.store.delete_stream(objects).map_err(self.cleaner()).boxed()
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.store.list(prefix).map_err(self.cleaner()).boxed()
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.store.list_with_delimiter(prefix).await.map_err(self.cleaner())
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Result<()> {
+        self.store.copy_opts(from, to, how).await.map_err(self.cleaner())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use object_store::memory::InMemory;
+
+    #[test]
+    fn an_error_loses_the_secret_and_keeps_its_kind() {
+        let store = Redacted::new(Arc::new(InMemory::new()), |text| text.replace("t0ken", "***"));
+        let source = "<Token-0>t0ken</Token-0>".into();
+        let error = store.cleaner()(Error::PermissionDenied { path: "log/1".into(), source });
+        assert!(matches!(error, Error::PermissionDenied { .. }));
+        assert!(with_causes(&error).ends_with("<Token-0>***</Token-0>"), "{error}");
+        assert!(!format!("{error:?}").contains("t0ken"));
+    }
+}
