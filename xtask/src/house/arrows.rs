@@ -3,7 +3,7 @@
 //! ```text
 //!                 danube ──▶ broker ──▶ wire, store, schema ──▶ core
 //!                    │          └─────▶ meta, keys ──▶ catalog ──▶ core
-//!                    ├─▶ console ──▶ ops ──▶ wire, catalog, keys
+//!                    ├─▶ console ──▶ ops ──▶ wire, catalog, keys, schema
 //!                    └─▶ sdk ──▶ wire, schema                     sim ──▶ core; xtask (alone)
 //! ```
 
@@ -20,7 +20,11 @@ struct Row {
 }
 
 const TABLE: &[Row] = &[
-    Row { name: "danube-core", ours: &[], others: Some(&["branches", "serde", "thiserror"]) },
+    Row {
+        name: "danube-core",
+        ours: &[],
+        others: Some(&["branches", "serde", "shlex", "thiserror"]),
+    },
     Row {
         name: "danube-catalog",
         ours: &["danube-core"],
