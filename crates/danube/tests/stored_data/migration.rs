@@ -56,7 +56,8 @@ fn a_missing_catalog_is_refused_and_the_messages_stay() {
 #[test]
 fn a_failed_migration_leaves_the_catalog_unchanged() {
     let archive = Archive::unpack("7d52b48", "standalone");
-    let catalog = || fs::read(archive.path("data/raft/raft.redb")).expect("the catalog");
+    let path = archive.path(&format!("data/raft/{}", danube_broker::CATALOG_FILE_NAME));
+    let catalog = || fs::read(&path).expect("the catalog");
     let before = catalog();
     fs::rename(archive.path("data/wal/segments"), archive.path("elsewhere")).expect("moved");
     assert!(refused(&archive).contains("the file is missing"));

@@ -8,11 +8,15 @@ use crate::context::Context;
 use crate::options::BrokerOptions;
 use crate::rpc::Rpc;
 use crate::topic::{ConsumerStream, QueueReader, Terms, TopicHandle, Verdict};
-use danube_catalog::change::{Change, Command, CreateTopic, SetFailurePolicy};
+use danube_catalog::change::{Change, Command, CreateTopic, SetFailurePolicy, StartIncarnation};
 use danube_catalog::{AUDIT_TOPIC, Catalog};
 use danube_core::delivery::AttemptId;
 use danube_core::ownership::Drain;
-use danube_core::{Delivery, FailurePolicy, Intent, NodeId, PoisonPolicy, ProducerId, TopicName};
+use danube_core::{
+    Delivery, FailurePolicy, Incarnation, Intent, NodeId, PoisonPolicy, ProducerId, TopicName,
+};
+use danube_store::disk::OsDisk;
+use danube_store::started::Started;
 use danube_wire::proto::danube as proto;
 use danube_wire::record::{Record, header};
 use futures::{FutureExt, StreamExt};
@@ -200,11 +204,16 @@ async fn a_stored_dead_letter_topic_that_is_the_audit_log_takes_nothing_and_lose
     let subscription = name(SUBSCRIPTION);
     let set = SetFailurePolicy { topic: topic(TOPIC), subscription, policy, by_hand: false };
     let mut catalog = Catalog::default();
-    for change in [create.into(), set.into()] {
+    for change in [StartIncarnation {}.into(), create.into(), set.into()] {
         catalog.apply(&Command::new(change, Clock::wall())).expect("a stored entry applies");
     }
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     danube_meta::restore(&dir.path().join("raft"), &catalog, NodeId::ALONE).expect("written");
+    // A catalog with topics does not start without a log.
+    let log = dir.path().join("wal");
+    std::fs::create_dir(&log).expect("created");
+    let started = Started { incarnation: Incarnation(1), accepted: false };
+    started.write(&OsDisk, &log).expect("written");
 
     let fixture = Fixture::start(dir.path()).await;
     let mut stream = fixture.consume().await;
