@@ -66,7 +66,7 @@ struct Cli {
 enum Command {
     /// Run a broker
     #[command(visible_alias = "up")]
-    Start(start::Arguments),
+    Start(Box<start::Arguments>),
     /// Publish messages to a topic
     Produce(produce::Arguments),
     /// Receive messages of a topic and print them
@@ -145,7 +145,7 @@ fn use_all_descriptors() {
 
 async fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Start(arguments) => start::run(arguments).await,
+        Command::Start(arguments) => start::run(*arguments).await,
         Command::Produce(arguments) => produce::run(arguments).await,
         Command::Consume(arguments) => consume::run(arguments).await,
         Command::Ctl(arguments) => ctl::run(arguments).await,
