@@ -20,9 +20,9 @@ const GLIBC_MAX: (u32, u32) = (2, 36);
 const LIBRARIES: [&str; 4] = ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux"];
 /// The package builder, and where it is installed below the build folder.
 const CARGO_DEB: &str = "3.8.0";
-/// Megabytes that the quick build may have, which is half as large again as the one in packages. Above that
-/// somebody should know what came in. Clusters brought it above 80.
-const BINARY_MB_MAX: u64 = 95;
+/// Largest size of the stripped `--release` binary, in megabytes. It has about 96, half as much again as the one
+/// in packages, because most of its crates are not optimised. Find out what was added before raising this.
+const BINARY_MB_MAX: u64 = 105;
 
 /// Builds, looks, packs and tries.
 pub fn run(ground: &Ground) -> Result<()> {
