@@ -1,6 +1,6 @@
 //! Trees into declared objects: every key known, every word understood, nothing twice.
 //!
-//! Law: the first [`PROBLEMS_MAX`] problems are reported at once, each with its place and its entry.
+//! The first [`PROBLEMS_MAX`] problems are reported at once, each with its place and its entry.
 
 mod load_manager;
 mod official;

@@ -1,6 +1,6 @@
 //! What all entries of a manifest are read with: known keys, each once, and words that are understood.
 //!
-//! Law: a mistake is noted and reading goes on, so that up to [`PROBLEMS_MAX`] are reported at once.
+//! Parsing continues after an error, so that up to [`PROBLEMS_MAX`] are reported at once.
 
 use super::words::nearest;
 use super::{Declared, OBJECTS_MAX, PROBLEMS_MAX, word};
