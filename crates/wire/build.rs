@@ -10,7 +10,7 @@ use prost::Message as _;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tonic_prost_build::FileDescriptorSet;
 
 const PROTOS: [&str; 6] = [
@@ -57,6 +57,21 @@ fn main() -> Result<(), Box<dyn Error>> {
         .emit_rerun_if_changed(false)
         .out_dir(&out)
         .compile_fds_with_config(contract, config)?;
+    compile_peer_protocol(&out.join("peer"))
+}
+
+/// Generates the protocol between brokers. It is internal, so it is neither in the public contract
+/// nor served by reflection.
+fn compile_peer_protocol(out: &Path) -> Result<(), Box<dyn Error>> {
+    std::fs::create_dir_all(out)?;
+    let protocol = protox::compile(["danube/peer.proto"], ["proto"])?;
+    std::fs::write(out.join("contract.txt"), describe(&protocol)?)?;
+    prost_build::Config::new()
+        .service_generator(Box::new(services::Generator))
+        .bytes(["."])
+        .btree_map(["."])
+        .out_dir(out)
+        .compile_fds(protocol)?;
     Ok(())
 }
 

@@ -8,24 +8,25 @@
 //! Law: whatever was acknowledged before a stop is there after it, and a stop ends within
 //! five seconds.
 
-use crate::admin::Admin;
-use crate::clock::Clock;
-use crate::cluster::{self, Joining};
-use crate::connections::{self, Connections, Door, Seats};
-use crate::context::Context;
-use crate::data_dir;
-use crate::doors;
-use crate::health;
-use crate::http::{self, BrowserGuard};
+use crate::error::STOP_TIMEOUT;
+use crate::error::{StartError, StopError};
+use crate::listeners::Listeners;
+use crate::parts::{Opened, Parts};
+use crate::serve::Servers;
+use danube_broker_cluster::{drain, register};
+use danube_broker_telemetry::Clock;
+use crate::cluster;
+use danube_broker_access::connections::{self, Connections, Door, Seats};
+
+use danube_broker_node::data_dir;
+use danube_broker_access::doors;
+use danube_broker_access::health;
+
 use crate::inside::{self, Called, Inside};
-use crate::node::Addresses;
+use danube_broker_node::Addresses;
 use crate::options::BrokerOptions;
-use crate::peer::{self, Peer};
-use crate::rpc::Rpc;
-use crate::schema::{NativeSchemas, Registry};
-use crate::services::Services;
-use crate::stream;
-use crate::tasks;
+use danube_broker_access::peer::{self, Peer};
+
 use danube_catalog::change::{
     AcceptLog, Change, CreateNamespace, OpenLog, Outcome, StartIncarnation, TASKS_LEVEL,
     UNACKED_MESSAGES_MAX, UseTasks,
@@ -68,87 +69,13 @@ use tower::util::MapRequestLayer;
 const REOPEN_PAUSE: Duration = Duration::from_millis(250);
 /// How long connections may take to drain when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a stop may take in all.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between pings to a silent peer, and how long it may take to answer: together the time
-/// after which a frozen peer counts as gone.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes that a peer may send ahead on one stream and on one connection: enough for the batches of
-/// a native client to flow without a pause for window updates.
-const STREAM_WINDOW: u32 = 4 << 20;
-const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Largest HTTP/2 frame taken: batches come in few pieces.
-const FRAME_LEN_MAX: u32 = 256 << 10;
-/// Streams on one connection. An official client holds one per consumer, all on one connection.
-const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
 
-/// Why a broker could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// A port is taken or not allowed.
-    #[error(
-        "cannot listen on {address} (the {what} address): {error}; stop what uses it, or choose another with --{what}-addr (port 0 takes a free one)"
-    )]
-    Listen {
-        /// Which of the addresses: `broker`, `admin`, `http` or `raft`.
-        what: &'static str,
-        /// The address.
-        address: SocketAddr,
-        /// What the system said.
-        error: std::io::Error,
-    },
-    /// The data directory cannot be made or written.
-    #[error("cannot use the data directory {}: {error}; choose one that this user can write with --data-dir", path.display())]
-    DataDir {
-        /// The directory.
-        path: PathBuf,
-        /// What the system said.
-        error: std::io::Error,
-    },
-    /// The log's directory cannot be made.
-    #[error("cannot use the log directory {}: {error}; choose one that this user can write with --wal-dir (under systemd, add it to ReadWritePaths)", path.display())]
-    LogDir {
-        /// The directory.
-        path: PathBuf,
-        /// The cause.
-        error: std::io::Error,
-    },
-    /// The catalog cannot be opened.
-    #[error("cannot open the catalog: {0}")]
-    Catalog(#[from] MetaError),
-    /// The catalog refused what every start needs of it.
-    #[error("the catalog refused to start this broker: {0}")]
-    Refused(#[from] Fault),
-    /// The log cannot be opened.
-    #[error("cannot open the log: {0}")]
-    Log(#[from] OpenError),
-    /// Log and catalog do not belong together.
-    #[error(transparent)]
-    Apart(#[from] Apart),
-    /// A setting is out of range.
-    #[error("{0}")]
-    Options(String),
-}
 
-/// Why a broker did not come to its proper end. What was acknowledged is safe all the same, as far
-/// as its topic's durability promises.
-#[derive(Debug, thiserror::Error)]
-pub enum StopError {
-    /// Something took too long.
-    #[error("the broker did not drain within {} s", STOP_TIMEOUT.as_secs())]
-    Timeout,
-    /// The last sync of the log failed.
-    #[error("the log did not close cleanly: {0}")]
-    Log(CloseError),
-    /// A defect of ours.
-    #[error("closing the log failed: {0}")]
-    Panic(String),
-}
 
 /// A running broker.
 pub struct Broker {
-    context: Arc<Context>,
+    parts: Arc<Parts>,
+addresses: Addresses,
     servers: JoinSet<()>,
     stop: CancellationToken,
 }
@@ -177,26 +104,24 @@ impl Broker {
     ) -> Result<Broker, StartError> {
         check(&options)?;
         connections::check().map_err(StartError::Options)?;
-        let listeners = Listeners::bind(&options).await?;
+        let mut listeners = Listeners::bind(&options).await?;
         make_dir(&options.data_dir)?;
-        let (mut listeners, mut raft, mut brokers) = (listeners, None, None);
-        let meta = match (&options.cluster, listeners.raft.take()) {
-            (Some(cluster), Some(listener)) => {
-                raft = Some((cluster, cluster::raft_address(&options, &listener)?));
-                let doors = [&listeners.broker, &listeners.http];
-                let links = cluster::Links::new(&options, cluster).map_err(StartError::Options)?;
-                let brokers = brokers.insert(cluster::Brokers::new(links));
-                Joining { options: &options, cluster, brokers, listener, doors }
-                    .open(&mut progress)
-                    .await?
-            }
-            _ => Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?,
-        };
-        let url = broker_url(&options, listeners.addresses.broker);
-        if let Some((cluster, raft)) = raft {
-            cluster::register(&meta, &options, cluster, (listeners.addresses, &url, raft)).await?;
-        }
-        let log_dir = options.log_dir();
+        let (meta, membership) = match (&options.cluster, listeners.raft.take()) {
+(Some(cluster), Some(listener)) => {
+let public = [&listeners.broker, &listeners.http];
+let (meta, membership) = cluster::join(&options, cluster, listener, public, &mut progress).await?;
+(meta, Some(membership))
+}
+_ => (Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?, None),
+};
+let addresses = listeners.addresses;
+let broker_url = broker_url(&options, addresses.broker);
+if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {
+let raft = membership.raft_address.clone();
+let advertised = cluster::advertised_addresses(&options, addresses, &broker_url, raft);
+register(&meta, cluster, advertised).await?;
+}
+let log_dir = options.log_dir();
         let found = Started::read(&OsDisk, &log_dir)?;
         let view = meta.view();
         started::check(&log_dir, found, view.incarnation(), view.log_opened_by(meta.node()))?;
@@ -219,154 +144,38 @@ impl Broker {
         if options.cluster.is_none() && meta.view().level() < TASKS_LEVEL {
             meta.propose(UseTasks {}, Clock::wall()).await?;
         }
-        let context = Context::start(options, meta, store, Some(disk), incarnation, brokers);
-        let addresses = listeners.addresses;
-        context.set_addresses(addresses, url);
-        crate::restore::settle(&context, progress).await;
-        cluster::start(&context.topics);
-        let mut broker =
-            Broker { context, servers: JoinSet::new(), stop: CancellationToken::new() };
-        let (channel, called) = inside::pair();
-        let stopping = broker.context.stopping.clone();
-        broker.serve(listeners, called, pages(Inside { addresses, stopping, channel }));
-        Ok(broker)
+        let opened = Opened { meta, store, disk: Some(disk), incarnation, membership, addresses, broker_url };
+let parts = Parts::start(&options, opened);
+crate::restore::settle(&log_dir, &parts.catalog, &parts.storage, progress).await;
+cluster::start_tasks(&options, &parts);
+
+let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
+let topics = Arc::clone(&parts.topics);
+servers.spawn(async move { topics.load_waiting().await });
+let (channel, called) = inside::pair();
+let pages = pages(Inside { addresses, stopping: parts.stopping.clone(), channel });
+Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }.serve(listeners, called, pages);
+Ok(Broker { parts, addresses, servers, stop })
     }
 
-    fn serve(&mut self, listeners: Listeners, called: Called, pages: axum::Router) {
-        let context = Arc::clone(&self.context);
-        let Connections([for_clients, for_admins, for_http]) = &context.connections;
-        let context = Arc::clone(&self.context);
-        self.servers.spawn(async move { context.topics.load_waiting().await });
-        let registry = SchemaRegistryServer::new(Registry::new(Arc::clone(&self.context.schemas)));
-        let rpc = Rpc::new(Arc::clone(&self.context));
-        let producers = ProducerServiceServer::new(rpc.clone());
-        let clients = Services::default()
-            .add_service(producers.max_decoding_message_size(REQUEST_LEN_MAX))
-            .add_service(ConsumerServiceServer::new(rpc.clone()))
-            .add_service(DiscoveryServer::new(rpc.clone()))
-            .add_service(HealthCheckServer::new(rpc.clone()))
-            .add_service(StorageServiceServer::new(rpc))
-            .add_service(stream::server(Arc::clone(&self.context)))
-            .add_service(SchemasServer::new(NativeSchemas::new(Arc::clone(&self.context.schemas))))
-            .add_service(tasks::server(&self.context))
-            .add_service(registry.clone());
-        let clients = match &self.context.brokers {
-            Some(_) => {
-                let peers = cluster::peers::serve(&self.context.topics)
-                    .merge(cluster::tunnel::serve(&self.context));
-                clients.merge_unlisted(peers)
-            }
-            None => clients,
-        };
-        let at = listeners.addresses;
-        let all = self.administration(clients.clone());
-        let stop = self.stop.clone().cancelled_owned();
-        let inside = Server::builder().add_routes(all.clone().into_internal_routes());
-        self.servers.spawn(async move {
-            if let Err(error) = inside.serve_with_incoming_shutdown(called, stop).await {
-                tracing::error!(%error, "the console is not served any more");
-            }
-        });
-        if let Some((listener, address)) = listeners.extra_admin {
-            self.serve_grpc(all.clone(), listener, for_clients, address);
-        }
-        match listeners.admin {
-            None => self.serve_grpc(all, listeners.broker, for_clients, at.broker),
-            Some(listener) => {
-                self.serve_grpc(clients, listeners.broker, for_clients, at.broker);
-                let admins = self.administration(
-                    Services::default()
-                        .add_service(registry)
-                        .add_service(tasks::server(&self.context)),
-                );
-                self.serve_grpc(admins, listener, for_admins, at.admin);
-            }
-        }
-        let router = http::router(Arc::clone(&self.context)).merge(pages);
-        let router = BrowserGuard::of_broker(at.http, &self.context.options).protect(router);
-        self.serve_at(
-            doors::tell_callers(router, at),
-            doors::may_be_read(self.context.options.security.open_metrics),
-            // A browser that is asked for a certificate asks its user.
-            TlsServer::config,
-            listeners.http,
-            for_http,
-        );
-    }
 
-    /// What administrators ask, beside `others`.
-    fn administration(&self, others: Services) -> Services {
-        let admin = Admin::new(Arc::clone(&self.context));
-        // Two services take manifests, which may exceed the 4 MiB that gRPC allows by default.
-        others
-            .add_service(BrokerAdminServer::new(admin.clone()))
-            .add_service(
-                ClusterAdminServer::new(admin.clone()).max_decoding_message_size(REQUEST_LEN_MAX),
-            )
-            .add_service(NamespaceAdminServer::new(admin.clone()))
-            .add_service(TopicAdminServer::new(admin.clone()))
-            .add_service(SecurityAdminServer::new(admin.clone()))
-            .add_service(ControlServer::new(admin).max_decoding_message_size(REQUEST_LEN_MAX))
-    }
 
-    fn serve_grpc(
-        &mut self,
-        services: Services,
-        listener: TcpListener,
-        seats: &Arc<Seats>,
-        here: SocketAddr,
-    ) {
-        let router =
-            doors::tell_strangers(services.into_routes(&self.context), here, self.addresses());
-        let router = BrowserGuard::of_broker(here, &self.context.options).protect_grpc(router);
-        let tls = if self.context.brokers.is_some() {
-            TlsServer::mutual_config
-        } else {
-            TlsServer::config
-        };
-        self.serve_at(router, |_, path| health::PATHS.contains(&path), tls, listener, seats);
-    }
 
-    /// `may_be_read` says what is served without TLS where TLS is spoken.
-    fn serve_at(
-        &mut self,
-        router: axum::Router,
-        may_be_read: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
-        tls: fn(&TlsServer) -> Arc<tokio_rustls::rustls::ServerConfig>,
-        listener: TcpListener,
-        seats: &Arc<Seats>,
-    ) {
-        let security = &self.context.options.security;
-        let tls = security.tls.as_ref().map(tls);
-        let router = match &tls {
-            Some(_) => doors::tell_the_exposed(router, security.authority.as_deref(), may_be_read),
-            None => router,
-        };
-        let door = Door::new(listener, seats, tls);
-        let stop = self.stop.clone().cancelled_owned();
-        self.servers.spawn(async move {
-            let mut server = server().layer(MapRequestLayer::new(peer::hear));
-            let router = server.add_routes(Routes::from(router));
-            if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), stop).await {
-                tracing::error!(%error, "an address is not served any more");
-            }
-        });
-    }
 
     /// What its parts share, for tests and benches that ask without a network.
-    pub(crate) fn context(&self) -> Arc<Context> {
-        Arc::clone(&self.context)
+    pub(crate) fn parts(&self) -> Arc<Parts> {
+        Arc::clone(&self.parts)
     }
 
     /// Where this broker listens.
     pub fn addresses(&self) -> Addresses {
-        self.context.addresses()
+        self.addresses
     }
 
     /// Gives its topics to the other brokers of its cluster, as far as that goes within 30 seconds, and takes no new ones until
     /// its next start. One that is alone returns at once.
     pub async fn hand_over(&self) {
-        cluster::drain::before_stop(&self.context).await;
+        drain::before_stop(&self.parts.catalog).await;
     }
 
     /// Stops within five seconds; what was acknowledged is kept.
@@ -379,9 +188,9 @@ impl Broker {
     }
 
     async fn wind_down(mut self) -> Result<(), StopError> {
-        self.context.stopping.cancel();
+        self.parts.stopping.cancel();
         // Streams end first, so that the connections have nothing left to wait for.
-        if tokio::time::timeout(DRAIN_TIMEOUT, self.context.topics.stop_all()).await.is_err() {
+        if tokio::time::timeout(DRAIN_TIMEOUT, self.parts.topics.stop_all()).await.is_err() {
             tracing::warn!("the log has not answered the last writes of some topics");
         }
         tokio::time::sleep(REOPEN_PAUSE).await;
@@ -391,87 +200,17 @@ impl Broker {
             tracing::warn!("some connections did not drain; they are cut");
             self.servers.shutdown().await;
         }
-        self.context.finish_shipping().await;
-        let context = Arc::clone(&self.context);
-        let closed = tokio::task::spawn_blocking(move || context.store.close()).await;
-        self.context.meta.close().await;
+        self.parts.finish_uploading().await;
+        let store = Arc::clone(&self.parts.store); let closed = tokio::task::spawn_blocking(move || store.close()).await;
+        self.parts.catalog.meta().close().await;
         closed.map_err(|error| StopError::Panic(error.to_string()))?.map_err(StopError::Log)
     }
 }
 
-/// A server with what all addresses have in common. What the library allows of headers (16 KiB), of
-/// streams that are reset as soon as they are opened (20), and of time for the headers of HTTP/1 (30 s)
-/// is as we want it; tests hold it to that.
-pub(crate) fn server() -> Server {
-    Server::builder()
-        // For browsers and probes, which are told where to go if they come to gRPC by mistake.
-        .accept_http1(true)
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME_LEN_MAX)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-}
 
-struct Listeners {
-    broker: TcpListener,
-    admin: Option<TcpListener>,
-    extra_admin: Option<(TcpListener, SocketAddr)>,
-    http: TcpListener,
-    /// For other brokers.
-    raft: Option<TcpListener>,
-    addresses: Addresses,
-}
 
-impl Listeners {
-    async fn bind(options: &BrokerOptions) -> Result<Listeners, StartError> {
-        let (broker, broker_addr) = bind("broker", options.broker_addr).await?;
-        let (admin, admin_addr) = match options.admin_addr {
-            Some(address) => {
-                let (listener, bound) = bind("admin", address).await?;
-                (Some(listener), bound)
-            }
-            None => (None, broker_addr),
-        };
-        let (http, http_addr) = bind("http", options.http_addr).await?;
-        let raft = match &options.cluster {
-            Some(cluster) => Some(bind("raft", cluster.raft_addr).await?.0),
-            None => None,
-        };
-        // Bound last, so that it never takes the port of a listener that is required.
-        let extra_admin = match options.extra_admin_addr.filter(|_| admin.is_none()) {
-            Some(address) => bind_extra_admin(address).await,
-            None => None,
-        };
-        let addresses = Addresses { broker: broker_addr, admin: admin_addr, http: http_addr };
-        Ok(Listeners { broker, admin, extra_admin, http, raft, addresses })
-    }
-}
 
-/// Binds the extra administration address. Failing is no error: another broker may have it.
-async fn bind_extra_admin(address: SocketAddr) -> Option<(TcpListener, SocketAddr)> {
-    match bind("extra-admin", address).await {
-        Ok((listener, address)) => {
-            tracing::info!(%address, "administration is also served at the extra address");
-            Some((listener, address))
-        }
-        Err(error) => {
-            tracing::info!("{error}; administration is served at the broker address only");
-            None
-        }
-    }
-}
 
-async fn bind(
-    what: &'static str,
-    address: SocketAddr,
-) -> Result<(TcpListener, SocketAddr), StartError> {
-    let refused = |error| StartError::Listen { what, address, error };
-    let listener = TcpListener::bind(address).await.map_err(refused)?;
-    let bound = listener.local_addr().map_err(refused)?;
-    Ok((listener, bound))
-}
 
 fn check(options: &BrokerOptions) -> Result<(), StartError> {
     let window = options.dispatch.max_unacked_messages;

@@ -1,7 +1,7 @@
 //! The way to the broker for what runs in its own process, such as the console: the calls are those of the
 //! network, with the same rights, and the network is not there.
 
-use crate::node::Addresses;
+use danube_broker_node::Addresses;
 use hyper_util::rt::TokioIo;
 use std::io::{self, ErrorKind};
 use tokio::io::DuplexStream;

@@ -1,69 +1,35 @@
-//! The running broker: topic actors, the services for clients and administrators, HTTP.
+//! A whole broker: its options, the wiring of its parts, and the order of start and stop.
 //!
-//! [`Broker::start`] composes the catalog, the log and the listeners; everything else in here is
-//! reached through a listener. What this crate leaves to others: decisions about messages and
-//! metadata (`core`), bytes on disk (`store`), replication (`meta`), the contract (`wire`), flags
-//! and files (`danube`).
-//!
-//! Law: edges translate, actors own. No lock is held across an await, every queue is bounded, and
-//! nothing that comes from a client or a disk can panic the process.
+//! [`Broker::start`] opens the catalog and the log, builds the parts, and serves them on the
+//! listeners. The parts are the crates `danube-broker-*`. Their common prefix makes one log filter,
+//! such as `danube_broker=debug`, cover all of them.
 
 // They panic where stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
-mod admin;
-mod answer;
-mod audit;
 mod broker;
-mod clock;
 mod cluster;
-mod connections;
-mod context;
-mod data_dir;
-mod doors;
-mod guard;
-mod health;
-mod http;
+mod error;
 mod inside;
-mod logs;
+mod listeners;
 #[doc(hidden)]
 pub mod measured;
-mod metrics;
-mod node;
 mod options;
-mod peer;
-mod reconcile;
+mod parts;
 mod restore;
-mod rights;
-mod rpc;
-mod scan;
-mod schedules;
-mod schema;
-mod services;
-mod storage;
-mod stream;
-mod sync;
-mod tasks;
-mod topic;
-mod topics;
-mod traces;
-mod wal;
+mod serve;
+#[cfg(test)]
+mod tests;
 
-pub use broker::{Broker, StartError, StopError};
+pub use broker::Broker;
+pub use danube_broker_access::{BrowserGuard, Quota, SecurityOptions};
+pub use danube_broker_api::ConfigFiles;
+pub use danube_broker_cluster::{ClusterOptions, Recovery};
+pub use danube_broker_node::{Addresses, StorageOptions};
+pub use danube_broker_telemetry::logs::{LogLine, Logs};
+pub use danube_broker_telemetry::metrics::{MetricsOptions, metrics_contract, metrics_page};
 pub use danube_meta::{CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, FILE_NAME as CATALOG_FILE_NAME};
-pub use http::BrowserGuard;
+pub use error::{StartError, StopError};
 pub use inside::Inside;
-pub use logs::{LogLine, Logs};
-pub use metrics::{metrics_contract, metrics_page};
-pub use node::Addresses;
-pub use options::{
-    BrokerOptions, ClusterOptions, ConfigFiles, DispatchOptions, MetricsOptions, Policies, Quota,
-    Recovery, SecurityOptions, StorageOptions,
-};
+pub use options::{BrokerOptions, DispatchOptions, Policies};
 pub use restore::{RestoreFailed, restore};
-
-/// A table that every message is looked up in: hashing takes a fraction of the default's time.
-type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
-
-/// A list that has one item for a message of a quiet queue, and needs no memory of its own for that.
-type Few<T> = smallvec::SmallVec<[T; 1]>;

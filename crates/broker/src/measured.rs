@@ -11,7 +11,7 @@
 
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
-use crate::stream;
+use danube_broker_api::stream;
 use axum::body::{Body, BodyDataStream};
 use axum::http::Request;
 use bytes::{Buf, Bytes, BytesMut};
@@ -86,7 +86,7 @@ impl Stand {
         let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("starts");
         let options = BrokerOptions::local(dir);
         let broker = runtime.block_on(Broker::start(options, |_| {})).expect("starts");
-        let server = stream::server(broker.context());
+        let server = broker.parts().sessions();
         Stand { runtime, broker, server, topics: AtomicU32::new(0) }
     }
 
@@ -95,7 +95,7 @@ impl Stand {
     /// # Panics
     /// When its log began another file, so that there was more to measure than the paths.
     pub fn stop(self) {
-        assert_eq!(self.broker.context().store.stats().rotations, 0, "the first file holds all");
+        assert_eq!(self.broker.parts().store.stats().rotations, 0, "the first file holds all");
         self.runtime.block_on(self.broker.stop()).expect("stops");
     }
 
@@ -424,7 +424,7 @@ impl Round for Delivering<'_> {
 
     fn run(&mut self) {
         let messages = self.publisher.load.messages;
-        let from_disk = || self.stand.broker.context().store.stats().reads_disk;
+        let from_disk = || self.stand.broker.parts().store.stats().reads_disk;
         let before = from_disk();
         let takers = self.takers.iter_mut().map(|taker| taker.take_and_ack(messages));
         self.stand.wait(futures::future::join_all(takers));

@@ -4,7 +4,12 @@
 //! flags over them. Law: nothing here is read while the broker runs, so no two topics can see
 //! different settings.
 
-use crate::logs::Logs;
+use danube_broker_access::{BrowserGuard, SecurityOptions};
+use danube_broker_api::ConfigFiles;
+use danube_broker_cluster::ClusterOptions;
+use danube_broker_node::StorageOptions;
+use danube_broker_telemetry::metrics::MetricsOptions;
+use danube_broker_telemetry::logs::Logs;
 use danube_catalog::settings::{BrokerDefaults, Limit};
 use danube_core::Intent;
 use danube_core::name::PrincipalName;
@@ -62,63 +67,10 @@ pub struct BrokerOptions {
     pub config_files: Option<ConfigFiles>,
 }
 
-/// The configuration of a broker as files that it can be started with, without secrets.
-#[derive(Debug, Clone)]
-pub struct ConfigFiles {
-    /// As YAML.
-    pub yaml: String,
-    /// As JSON.
-    pub json: String,
-}
 
-/// Who is let in.
-#[derive(Debug, Clone, Default)]
-pub struct SecurityOptions {
-    /// Reads the tokens that every call must bring. Without it, whoever reaches an address may do
-    /// anything there.
-    pub tokens: Option<TokenKey>,
-    /// Whom no binding has to allow anything.
-    pub super_admins: Vec<PrincipalName>,
-    /// Speaks TLS at every address. Without it, whoever is on the way reads along.
-    pub tls: Option<TlsServer>,
-    /// Where the certificate is that clients know this broker by, if it is none that they have anyway.
-    pub authority: Option<PathBuf>,
-    /// What each of those who have a token may use.
-    pub quota: Quota,
-    /// Whether `/metrics` is answered without one.
-    pub open_metrics: bool,
-}
 
-/// How a broker is one of a cluster.
-#[derive(Debug, Clone)]
-pub struct ClusterOptions {
-    /// Where other brokers connect. Port 0 takes a free one.
-    pub raft_addr: SocketAddr,
-    /// The addresses, as above, of the brokers that form the cluster, with its own.
-    pub seeds: Vec<String>,
-    /// Whether it waits until it is added to a cluster.
-    pub join: bool,
-    /// What a recovery file says.
-    pub recovery: Recovery,
-}
 
-/// What holds for one broker, whatever its cluster has agreed upon.
-#[derive(Debug, Clone, Default)]
-pub struct Recovery {
-    /// The seeds are all that is left of the cluster.
-    pub of_seeds: bool,
-    /// How the load is managed while this broker leads.
-    pub load_manager: Option<danube_catalog::LoadManager>,
-}
 
-/// What one principal may use of a broker, over all its connections; 0 means unlimited.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Quota {
-    /// Connections.
-    pub max_connections: u32,
-    /// Messages that it publishes, per second.
-    pub max_publish_rate: u32,
-}
 
 /// Window of a subscription unless somebody says otherwise, while no native consumer has opened it.
 const WINDOW: u32 = 64;
@@ -132,36 +84,7 @@ pub struct DispatchOptions {
     pub max_unacked_messages: u32,
 }
 
-/// How the journal writes.
-#[derive(Debug, Clone)]
-pub struct StorageOptions {
-    /// Longest time that writes which are not alone wait for more to come with them, in
-    /// milliseconds. 0: what comes while a group is written is the next one, and none waits.
-    pub flush_interval_ms: u64,
-    /// Most bytes of one group commit.
-    pub flush_max_batch_bytes: u64,
-    /// Longest time that what was acknowledged before a sync stays without one, in milliseconds:
-    /// what a power loss may take of `async` and `os_cache_flush` topics. 0 leaves it to the
-    /// operating system.
-    pub sync_interval_ms: u64,
-    /// Size at which a journal file is closed and the next one begun, in bytes.
-    pub journal_file_bytes: u64,
-    /// Bytes of older messages that stay on this disk where a shared store has them too; 0: all.
-    pub local_bytes_max: u64,
-    /// Bytes of the others that are kept on this disk once somebody has read them.
-    pub history_cache_bytes: u64,
-    /// Memory for recent messages of all topics together, in bytes.
-    pub cache_bytes: u64,
-}
 
-/// What `/metrics` shows. The others are summed in one series.
-#[derive(Debug, Clone)]
-pub struct MetricsOptions {
-    /// Topics with series of their own.
-    pub topics_max: u32,
-    /// Subscriptions with series of their own.
-    pub subscriptions_max: u32,
-}
 
 /// Limits per topic; 0 means unlimited.
 #[derive(Debug, Clone)]
@@ -189,7 +112,17 @@ impl BrokerOptions {
         self.connect_url.as_ref().map(|at| format!("{scheme}://{at}"))
     }
 
-    /// Where the journal lives.
+    /// Returns the guard against foreign web pages for a listener at `address`.
+    pub(crate) fn browser_guard(&self, address: SocketAddr) -> BrowserGuard {
+        BrowserGuard::new(address).allowing(&self.public_urls())
+    }
+
+    /// Returns the addresses under which clients know this broker, besides the bound ones.
+    pub(crate) fn public_urls(&self) -> Vec<String> {
+        self.advertised_addr.iter().chain(&self.connect_url).cloned().collect()
+    }
+
+    /// Returns the directory of the log.
     pub fn log_dir(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("wal"))
     }
@@ -273,25 +206,7 @@ impl Default for DispatchOptions {
     }
 }
 
-impl Default for StorageOptions {
-    fn default() -> StorageOptions {
-        StorageOptions {
-            flush_interval_ms: 0,
-            flush_max_batch_bytes: 1 << 20,
-            sync_interval_ms: 1000,
-            journal_file_bytes: 64 << 20,
-            local_bytes_max: 0,
-            history_cache_bytes: 256 << 20,
-            cache_bytes: 32 << 20,
-        }
-    }
-}
 
-impl Default for MetricsOptions {
-    fn default() -> MetricsOptions {
-        MetricsOptions { topics_max: 100, subscriptions_max: 200 }
-    }
-}
 
 impl Default for Policies {
     fn default() -> Policies {
@@ -305,4 +220,12 @@ impl Default for Policies {
             max_subscription_dispatch_rate: 0,
         }
     }
+}
+
+impl BrokerOptions {
+/// Returns the host name of `advertised_addr`.
+pub(crate) fn advertised_host(&self) -> Option<&str> {
+    let (host, _) = self.advertised_addr.as_deref()?.rsplit_once(':')?;
+    host.rsplit("://").next()
+}
 }

@@ -6,6 +6,8 @@
 //!
 //! Law: what is meant to be secret never leaves in the clear, and connecting has a time limit.
 
+#[doc(hidden)]
+pub mod peer;
 use rustls::CertificateError;
 use std::error::Error;
 use std::fmt;
@@ -135,13 +137,7 @@ impl Connector {
     /// # Errors
     /// See [`ConnectError`].
     pub async fn connect_plain(&self, url: &str) -> Result<transport::Channel, ConnectError> {
-        self.endpoint(url)?.connect().await.map_err(|error| {
-            let url = url.to_owned();
-            match Cause::of(&error) {
-                Cause::Untrusted(why) => ConnectError::Untrusted { url, why },
-                Cause::Broken(why) => ConnectError::Unreachable { url, why },
-            }
-        })
+        self.endpoint(url)?.connect().await.map_err(|error| Cause::of(&error).into_error(url))
     }
 
     /// Whether `url` and the credentials can be used, as far as that shows without connecting.

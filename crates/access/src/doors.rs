@@ -1,0 +1,125 @@
+//! What is said to who comes to the wrong door.
+//!
+//! gRPC has one address for clients and administrators, unless administration was given one of its
+//! own; people, probes and Prometheus have another. Whoever asks at one of them for what another
+//! serves is told where that is, in the protocol that they speak; and so is whoever comes without TLS to
+//! an address that speaks it.
+
+
+use danube_broker_node::Addresses;
+use crate::peer::Peer;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse, Response};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use tonic::Status;
+use tonic::service::Routes;
+
+/// What may be asked without TLS, and by anybody.
+pub(crate) const PROBES: [&str; 2] = ["/healthz", "/readyz"];
+/// The same where [`open_metrics`](crate::SecurityOptions::open_metrics) says so.
+pub const METRICS: &str = "/metrics";
+
+/// Packages of the services that administrators ask.
+const ADMIN_PACKAGES: [&str; 2] = ["danube_admin", "danube.control.v1"];
+/// Packages of those that clients ask.
+const CLIENT_PACKAGES: [&str; 4] =
+    ["danube", "danube.task.v1", "danube_schema", "danube.stream.v1"];
+
+/// `routes`, served at `here`, with an answer for all that they do not serve.
+pub fn tell_strangers(routes: Routes, here: SocketAddr, at: Addresses) -> Router {
+    let stranger = move |request: Request| async move {
+        if is_grpc(request.headers()) {
+            return elsewhere(request.uri().path(), here, at);
+        }
+        let port = at.http.port();
+        let sentence = format!(
+            "This port speaks gRPC, for clients and `danube ctl`. The console, /readyz and /metrics \
+             are at port {port}.\n"
+        );
+        (StatusCode::NOT_FOUND, sentence).into_response()
+    };
+    routes.into_axum_router().fallback(stranger)
+}
+
+/// `router`, with an answer for gRPC, which it does not serve.
+pub fn tell_callers(router: Router, at: Addresses) -> Router {
+    router.layer(from_fn(move |request: Request, next: Next| async move {
+        match is_grpc(request.headers()) {
+            true => elsewhere(request.uri().path(), at.http, at),
+            false => next.run(request).await,
+        }
+    }))
+}
+
+/// What an address for HTTP serves without TLS although it speaks it: probes, what is open to everybody, and this
+/// machine, where nobody is on the way.
+pub fn may_be_read(open_metrics: bool) -> impl Fn(&Peer, &str) -> bool + Clone {
+    move |peer, path| {
+        peer.address().ip().to_canonical().is_loopback()
+            || PROBES.contains(&path)
+            || (open_metrics && path == METRICS)
+    }
+}
+
+/// `router`, with an answer for who comes without TLS and asks for what may not be read on the way.
+/// `authority` is the file with the certificate that clients need.
+pub fn tell_the_exposed(
+    router: Router,
+    authority: Option<&Path>,
+    may_be_read: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
+) -> Router {
+    let with = authority.map_or_else(String::new, |file| {
+        format!(", with the certificate in {} on the broker's machine", file.display())
+    });
+    let sentence: Arc<str> =
+        format!("this address speaks TLS: connect to https:// instead of http://{with}").into();
+    router.layer(from_fn(move |request: Request, next: Next| {
+        let (sentence, may_be_read) = (Arc::clone(&sentence), may_be_read.clone());
+        async move {
+            let peer = request.extensions().get::<Peer>();
+            match peer {
+                Some(peer) if !peer.is_exposed() || may_be_read(peer, request.uri().path()) => {
+                    next.run(request).await
+                }
+                _ if is_grpc(request.headers()) => refused(Status::unauthenticated(&*sentence)),
+                _ => (StatusCode::BAD_REQUEST, format!("{sentence}\n")).into_response(),
+            }
+        }
+    }))
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE).map(|kind| kind.as_bytes());
+    kind.is_some_and(|kind| kind.starts_with(b"application/grpc"))
+}
+
+fn elsewhere(path: &str, here: SocketAddr, at: Addresses) -> Response {
+    refused(Status::unimplemented(sentence(path, here, at)))
+}
+
+fn refused(status: Status) -> Response {
+    let (parts, ()) = status.into_http::<()>().into_parts();
+    Response::from_parts(parts, Body::empty())
+}
+
+/// `path` is `/package.Service/Method`.
+fn sentence(path: &str, here: SocketAddr, at: Addresses) -> String {
+    let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
+    let package = service.rsplit_once('.').map_or("", |(package, _)| package);
+    let place = match package {
+        _ if ADMIN_PACKAGES.contains(&package) => at.admin,
+        _ if CLIENT_PACKAGES.contains(&package) => at.broker,
+        _ => here,
+    };
+    let service = service.escape_debug();
+    if place == here {
+        return format!("this version of the broker has no service `{service}`");
+    }
+    format!("`{service}` is served at port {}, not at this one, {}", place.port(), here.port())
+}

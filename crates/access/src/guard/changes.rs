@@ -1,0 +1,112 @@
+//! Authorizes the catalog changes that callers request.
+//!
+//! The permission of a call is checked before its handler runs. What the resulting change requires
+//! in addition is checked here, so it is the same for every call that leads to that change.
+
+use danube_catalog::change::Outcome;
+use super::{About, Caller};
+use danube_broker_telemetry::Clock;
+use super::AccessControl;
+use danube_catalog::Catalog;
+use danube_catalog::change::{ATTRIBUTION_LEVEL, Change, Command};
+use danube_catalog::security::{Creator, Place, Requirement};
+use danube_core::{Fault, FaultKind};
+use danube_keys::TokenOf;
+
+impl Caller {
+    /// Checks the [requirements](Catalog::requirements) of `change`.
+    ///
+    /// # Errors
+    /// `Denied`, naming the first that the caller does not meet.
+    pub fn authorize_change(
+        &self,
+        control: &AccessControl,
+        view: &Catalog,
+        change: &Change,
+    ) -> Result<(), Fault> {
+        let Some(who) = self.token() else { return Ok(()) };
+        view.requirements(change).into_iter().try_for_each(|required| match required {
+            Requirement::Subject(subject) => control.authorize_subject(view, Some(who), &subject),
+            Requirement::Permission(permission, place) => {
+                let about = match place {
+                    Place::Cluster => About::Cluster,
+                    Place::Namespace(name) => About::Namespace(name),
+                    Place::Topic(name) => About::Topic(name),
+                };
+                control.authorize(view, who, permission, &about)
+            }
+        })
+    }
+
+    /// Authorizes `change` and builds its command, which records the scope of the caller's rights
+    /// and the creator of new schedules.
+    ///
+    /// # Errors
+    /// As [`Caller::authorize_change`] and [`Catalog::check_ceilings`].
+    pub(crate) fn command(&self, control: &AccessControl, mut change: Change) -> Result<Command, Fault> {
+        let view = control.catalog.view();
+        self.authorize_change(control, &view, &change)?;
+        // Until an upgrade is finalized, older brokers could not read these records.
+        let Some(who) = self.token().filter(|_| view.accepts_level(ATTRIBUTION_LEVEL)) else {
+            return Ok(Command::new(change, Clock::wall()));
+        };
+        let authority = match control.is_super_admin(who) {
+            true => Default::default(),
+            false => view.authority(&who.principal, &change),
+        };
+        view.check_ceilings(&change, authority, control.catalog.defaults())?;
+        change.set_schedule_creator(&Creator {
+            principal: who.principal.clone(),
+            subject: who.subject.clone(),
+            issued_at: who.issued_at,
+        });
+        Ok(Command::new(change, Clock::wall()).with_authority(authority))
+    }
+}
+
+impl AccessControl {
+    /// Authorizes `change` for `caller`, commits it with the caller's name in the catalog's history,
+    /// and waits until this broker has applied it.
+    ///
+    /// # Errors
+    /// `Denied`, or the catalog's refusal.
+    pub async fn commit_and_wait_as(&self, change: impl Into<Change>, caller: &Caller) -> Result<Outcome, Fault> {
+        let command = caller.command(self, change.into())?.by(caller.by(""));
+        self.catalog.commit_command_and_wait(command).await
+    }
+
+    /// Like [`commit_and_wait_as`](Self::commit_and_wait_as), for a change that records its author
+    /// itself and therefore gets no separate history entry.
+    ///
+    /// # Errors
+    /// `Denied`, or the catalog's refusal.
+    pub async fn commit_and_wait_for(&self, change: impl Into<Change>, caller: &Caller) -> Result<Outcome, Fault> {
+        self.catalog.commit_command_and_wait(caller.command(self, change.into())?).await
+    }
+
+    /// Checks that `who` [may use](Catalog::may_use_subject) the schema subject. Call it before
+    /// the subject is looked up: the refusal is the same whether or not the subject exists.
+    ///
+    /// # Errors
+    /// `Denied`.
+    pub fn authorize_subject(
+        &self,
+        view: &Catalog,
+        who: Option<&TokenOf>,
+        subject: &str,
+    ) -> Result<(), Fault> {
+        let Some(who) = who.filter(|who| !self.is_super_admin(who)) else { return Ok(()) };
+        if view.may_use_subject(&who.principal, subject) {
+            return Ok(());
+        }
+        Err(Fault::new(
+            FaultKind::Denied,
+            format!(
+                "`{}` may not use schema subject `{}`, because none of its topics has it; an \
+                 administrator of the cluster can attach it with `danube ctl topics configure-schema`",
+                who.principal,
+                subject.escape_debug()
+            ),
+        ))
+    }
+}

@@ -1,0 +1,24 @@
+//! Access to a broker: listeners and connection limits, authentication, authorization, quotas, and
+//! the queue of audit entries.
+
+// They panic where stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+pub mod audit;
+mod broker_auth;
+mod browser_guard;
+pub mod connections;
+pub mod doors;
+pub mod guard;
+pub mod health;
+mod options;
+pub mod peer;
+pub mod quota;
+pub mod rights;
+mod server;
+
+pub use broker_auth::BrokerAuth;
+pub use browser_guard::BrowserGuard;
+pub use guard::AccessControl;
+pub use options::{Quota, SecurityOptions};
+pub use server::server;

@@ -1,0 +1,55 @@
+//! Roles and bindings as the wire has them, into those of the catalog and back.
+
+use danube_catalog::security::{
+    BINDING_ROLES_MAX, Binding, BindingKey, Permissions, Principal, PrincipalKind, Role, Scope,
+};
+use danube_core::Fault;
+use danube_core::name::{BindingId, PrincipalName, RoleName};
+use danube_wire::proto::danube_admin as proto;
+
+pub fn role(said: Option<&proto::RoleDefinition>) -> Result<Role, Fault> {
+    let said = said.ok_or_else(|| Fault::invalid("the request has no role"))?;
+    let permissions = Permissions::parse(&said.permissions)?;
+    Ok(Role { name: RoleName::parse(&said.name)?, permissions })
+}
+
+pub fn role_definition(role: &Role) -> proto::RoleDefinition {
+    proto::RoleDefinition {
+        name: role.name.to_string(),
+        permissions: role.permissions.into(),
+        system: role.is_built_in(),
+    }
+}
+
+/// What a binding is found by.
+pub fn key(scope: &str, resource: &str, id: &str) -> Result<BindingKey, Fault> {
+    Ok(BindingKey { scope: Scope::parse(scope, resource)?, id: BindingId::parse(id)? })
+}
+
+pub fn principal(kind: &str, name: &str) -> Result<Principal, Fault> {
+    Ok(Principal { kind: PrincipalKind::parse(kind)?, name: PrincipalName::parse(name)? })
+}
+
+pub fn binding(said: Option<&proto::BindingDefinition>) -> Result<Binding, Fault> {
+    let said = said.ok_or_else(|| Fault::invalid("the request has no binding"))?;
+    let BindingKey { scope, id } = key(&said.scope, &said.resource_name, &said.id)?;
+    // One more than there may be is enough to be refused.
+    let roles = said.role_names.iter().take(BINDING_ROLES_MAX + 1);
+    Ok(Binding {
+        id,
+        principal: principal(&said.principal_type, &said.principal_name)?,
+        roles: roles.map(|name| RoleName::parse(name)).collect::<Result<_, Fault>>()?,
+        scope,
+    })
+}
+
+pub fn binding_definition(binding: &Binding) -> proto::BindingDefinition {
+    proto::BindingDefinition {
+        id: binding.id.to_string(),
+        principal_type: binding.principal.kind.as_str().to_owned(),
+        principal_name: binding.principal.name.to_string(),
+        role_names: binding.roles.iter().map(ToString::to_string).collect(),
+        scope: binding.scope.kind().to_owned(),
+        resource_name: binding.scope.resource().to_owned(),
+    }
+}

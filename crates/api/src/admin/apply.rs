@@ -1,0 +1,356 @@
+//! Apply a manifest: plan it, and carry the plan out unless it is a dry run.
+//!
+//! The plan is a value of the pure core; here are its surroundings: who is connected, what schemas
+//! say, where subscriptions start, and the proposals to the catalog. A step that meets an object
+//! which somebody else has changed meanwhile is planned once more; it counts as done when the other
+//! one did the same, else it is a conflict and no further step is taken.
+//!
+//! Law: one apply at a time, and nothing is proposed of a plan that cannot be done whole.
+
+use super::manifests::field;
+use super::{storage, write_buffer};
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::change::{
+    APPLY_STEPS_MAX, ApplyStep, ApplySteps, Change, ConfigureStorage, ConfigureWriteBuffer,
+    Outcome, StepResult,
+};
+use danube_catalog::manifest::{
+    Action, Item, Manifest, Mark, Options, Plan, Problem, candidates, revision,
+};
+use danube_catalog::{Catalog, ObjectKey};
+use danube_core::{Fault, Position, TopicName};
+use danube_wire::proto::control;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: control::ApplyManifestRequest,
+) -> Result<control::ApplyManifestResponse, Fault> {
+    let options = options(deps, &request, &caller)?;
+    // Reading a large manifest takes a while, which a thread that serves clients must not spend.
+    let is_dry_run = request.dry_run;
+    let parsed = tokio::task::spawn_blocking(move || parse(&request)).await;
+    let parsed =
+        parsed.map_err(|error| Fault::internal(format!("failed to read the manifest: {error}")))?;
+    let manifest = match parsed {
+        Ok(manifest) => manifest,
+        Err(problems) => {
+            let problems = problems.into_iter().map(problem).collect();
+            return Ok(control::ApplyManifestResponse {
+                problems,
+                refused: true,
+                ..control::ApplyManifestResponse::default()
+            });
+        }
+    };
+    options.check(&manifest)?;
+    let _turn = match is_dry_run {
+        true => None,
+        false => Some(deps.state.applying.try_acquire().map_err(|_| {
+            Fault::precondition(
+                "conflict: another apply is under way, and two at once could undo each other; \
+                 nothing was changed; run it again when the other is done",
+            )
+        })?),
+    };
+    let plan = plan(deps, &manifest, &options).await?;
+    let refused = plan.is_refused();
+    let view = deps.catalog.view();
+    changes(&plan).try_for_each(|change| caller.authorize_change(&deps.access, &view, change))?;
+    if !is_dry_run && !refused {
+        try_stores(deps, &plan).await?;
+    }
+    let owner = plan.owner.clone();
+    let undeclared = plan.undeclared.iter().map(ToString::to_string).collect();
+    let results = match is_dry_run || refused {
+        true => vec![End::Nothing; plan.items.len()],
+        false => carry_out(deps, &caller, &manifest, &options, &plan).await,
+    };
+    let items = plan.items.into_iter().zip(results).map(|(item, done)| line(item, done)).collect();
+    Ok(control::ApplyManifestResponse { owner, problems: Vec::new(), items, undeclared, refused })
+}
+
+fn changes(plan: &Plan) -> impl Iterator<Item = &Change> {
+    plan.items.iter().filter_map(|item| item.step.as_ref()).flat_map(|step| &step.changes)
+}
+
+/// Sees to it that a store or a write buffer that the plan brings can be trusted, before anything is changed.
+async fn try_stores(deps: &AdminDeps, plan: &Plan) -> Result<(), Fault> {
+    for change in changes(plan) {
+        match change {
+            Change::ConfigureStorage(ConfigureStorage { storage, .. }) => {
+                if let Some(storage) = storage {
+                    storage::try_out(storage).await?;
+                }
+                storage::check_moves(deps, storage.as_ref()).await?;
+            }
+            Change::ConfigureWriteBuffer(ConfigureWriteBuffer { buffer: Some(buffer) }) => {
+                write_buffer::try_out(buffer).await?;
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// What became of an item.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum End {
+    /// There was nothing to do, or nothing was done.
+    Nothing,
+    /// It is done.
+    Done,
+    /// Somebody else changed the object meanwhile.
+    Conflict,
+    /// It was refused.
+    Failed(String),
+    /// An earlier step was not done.
+    Skipped,
+}
+
+fn options(
+    deps: &AdminDeps,
+    request: &control::ApplyManifestRequest,
+    caller: &Caller,
+) -> Result<Options, Fault> {
+    Ok(Options {
+        prune: request.prune,
+        prune_kinds: request.prune_kinds.iter().cloned().collect(),
+        replace: request
+            .replace
+            .iter()
+            .map(|name| TopicName::parse(name))
+            .collect::<Result<_, Fault>>()?,
+        update_subscriptions: request.update_subscriptions,
+        force: request.force,
+        by: caller.by(""),
+        super_admins: deps.access.security().super_admins.clone(),
+    })
+}
+
+fn parse(request: &control::ApplyManifestRequest) -> Result<Manifest, Vec<Problem>> {
+    let files = request.files.iter().map(|file| (file.name.as_str(), file.text.as_str()));
+    let definitions: BTreeMap<String, String> = request.definitions.clone().into_iter().collect();
+    Manifest::read(files, request.owner.as_deref(), &definitions)
+}
+
+fn problem(problem: Problem) -> control::ManifestProblem {
+    let (file, line) = place(problem.at);
+    control::ManifestProblem { file, line, entry: problem.entry, why: problem.why }
+}
+
+fn place(at: Option<Mark>) -> (Option<String>, Option<u32>) {
+    at.map_or((None, None), |at| (Some(at.file.to_string()), Some(at.line)))
+}
+
+fn line(item: Item, done: End) -> control::PlanItem {
+    let (file, line) = place(item.at);
+    let (result, error) = match done {
+        End::Nothing => ("", String::new()),
+        End::Done => ("done", String::new()),
+        End::Conflict => (
+            "conflict",
+            "somebody else changed it meanwhile, in another way; look at it and apply again"
+                .to_owned(),
+        ),
+        End::Failed(why) => ("failed", why),
+        End::Skipped => ("skipped", "an earlier step was not done".to_owned()),
+    };
+    // What is only written down, such as whose it is, is no work that a person would notice.
+    let result = if item.action == Action::Unchanged && result == "done" { "" } else { result };
+    control::PlanItem {
+        action: item.action.as_str().to_owned(),
+        kind: item.object.kind().to_owned(),
+        name: item.object.name(),
+        file,
+        line,
+        fields: item.fields.into_iter().map(field).collect(),
+        why: item.why,
+        warnings: item.warnings,
+        result: result.to_owned(),
+        error,
+    }
+}
+
+/// Plans against the catalog as it is now.
+async fn plan(
+    deps: &Arc<AdminDeps>,
+    manifest: &Manifest,
+    options: &Options,
+) -> Result<Plan, Fault> {
+    let view = deps.catalog.view();
+    let busy = busy(deps, &view, candidates(&view, manifest, options)).await?;
+    let (manifest, options) = (manifest.clone(), options.clone());
+    deps.schemas.plan(view, manifest, options, busy).await
+}
+
+/// Which of these have data or clients, and which.
+async fn busy(
+    deps: &Arc<AdminDeps>,
+    view: &Catalog,
+    objects: Vec<ObjectKey>,
+) -> Result<BTreeMap<ObjectKey, String>, Fault> {
+    let mut busy = BTreeMap::new();
+    for object in objects {
+        let why = match &object {
+            ObjectKey::Topic(topic) => {
+                let (mut messages, mut consumers, mut producers) = (0, 0, 0);
+                for partition in view.partitions(topic) {
+                    let found = deps.inspector.usage(&partition).await?;
+                    messages += found.messages;
+                    consumers += found.consumers.values().sum::<u64>();
+                    producers = producers.max(found.producers);
+                }
+                tell([
+                    (messages, "message"),
+                    (producers, "producer"),
+                    (consumers, "connected consumer"),
+                ])
+            }
+            ObjectKey::Subscription(topic, name) => {
+                let (mut backlog, mut consumers) = (0, 0);
+                for partition in view.partitions(topic) {
+                    let found = deps.inspector.usage(&partition).await?;
+                    backlog += found.backlog.get(name.as_str()).unwrap_or(&0);
+                    consumers += found.consumers.get(name.as_str()).unwrap_or(&0);
+                }
+                tell([(backlog, "unfinished message"), (consumers, "connected consumer")])
+            }
+            ObjectKey::Namespace(_)
+            | ObjectKey::Schema(_)
+            | ObjectKey::Template(_)
+            | ObjectKey::Role(_)
+            | ObjectKey::Binding(_)
+            | ObjectKey::Tokens(_)
+            | ObjectKey::Broker(_)
+            | ObjectKey::LoadManager
+            | ObjectKey::WriteBuffer
+            | ObjectKey::Storage => None,
+        };
+        busy.extend(why.map(|why| (object, why)));
+    }
+    Ok(busy)
+}
+
+/// What there is of these, in words; `None` for nothing.
+fn tell<const N: usize>(found: [(u64, &str); N]) -> Option<String> {
+    let there = found.into_iter().filter(|(count, _)| *count > 0);
+    let told =
+        there.map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" }));
+    let told: Vec<String> = told.collect();
+    (!told.is_empty()).then(|| format!("it has {}", told.join(" and ")))
+}
+
+/// Proposes the steps in order, some at a time; by item, what became of it.
+async fn carry_out(
+    deps: &Arc<AdminDeps>,
+    caller: &Caller,
+    manifest: &Manifest,
+    options: &Options,
+    plan: &Plan,
+) -> Vec<End> {
+    let mut results = vec![End::Nothing; plan.items.len()];
+    let work: Vec<(usize, &ApplyStep, Option<Position>)> = plan
+        .items
+        .iter()
+        .enumerate()
+        .filter_map(|(index, item)| Some((index, item.step.as_ref()?, item.start)))
+        .collect();
+    let (mut failed, replaced, mut unchanged) = (false, plan.replaced(), BTreeSet::new());
+    for batch in work.chunks(APPLY_STEPS_MAX) {
+        if failed {
+            batch.iter().for_each(|(index, ..)| results[*index] = End::Skipped);
+            continue;
+        }
+        let ends = propose(deps, caller, &plan.owner, &replaced, batch).await;
+        for ((index, step, _), end) in batch.iter().zip(ends) {
+            let is_met = end == End::Conflict && !failed;
+            let is_done =
+                is_met && is_done_meanwhile(deps, manifest, options, step, &mut unchanged).await;
+            results[*index] = if is_done { End::Done } else { end };
+            failed |= results[*index] != End::Done;
+        }
+    }
+    tracing::info!(owner = plan.owner, by = options.by, steps = work.len(), failed, "applied");
+    results
+}
+
+/// Proposes one batch of steps.
+async fn propose(
+    deps: &Arc<AdminDeps>,
+    caller: &Caller,
+    owner: &str,
+    replaced: &BTreeSet<&TopicName>,
+    batch: &[(usize, &ApplyStep, Option<Position>)],
+) -> Vec<End> {
+    let mut steps = Vec::with_capacity(batch.len());
+    for (_, step, start) in batch {
+        let mut step = (*step).clone();
+        // A topic that is made anew has nothing yet, whatever its predecessor has.
+        let is_of_replaced =
+            matches!(&step.object, ObjectKey::Subscription(topic, _) if replaced.contains(topic));
+        if !is_of_replaced && let Err(fault) = fill_starts(deps, &mut step, *start).await {
+            return vec![End::Failed(fault.message); batch.len()];
+        }
+        steps.push(step);
+    }
+    let change = ApplySteps { owner: owner.to_owned(), by: caller.by(""), steps };
+    match deps.access.commit_and_wait_for(change, caller).await {
+        Ok(Outcome::StepsApplied { results }) => {
+            let ends = results.iter().map(|result| match result {
+                StepResult::Done(_) => End::Done,
+                StepResult::Conflict => End::Conflict,
+                StepResult::Refused(fault) => End::Failed(fault.message.clone()),
+            });
+            ends.collect()
+        }
+        Ok(other) => vec![End::Failed(format!("asked for steps, got {other:?}")); batch.len()],
+        Err(fault) => vec![End::Failed(fault.message); batch.len()],
+    }
+}
+
+/// A new subscription of a topic that is there already starts at an offset that only the log knows, and so
+/// does the one after the last.
+async fn fill_starts(
+    deps: &Arc<AdminDeps>,
+    step: &mut ApplyStep,
+    start: Option<Position>,
+) -> Result<(), Fault> {
+    for change in &mut step.changes {
+        match change {
+            Change::CreateSubscription(create)
+                if !deps.catalog.view().partitions(&create.topic).is_empty() =>
+            {
+                create.starts = super::starts(deps, &create.topic, start).await?;
+            }
+            Change::DeleteSubscription(delete) => {
+                delete.ends = super::ends(deps, &delete.topic).await?
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Whether the object is by now as the manifest declares it, because somebody else did the same.
+/// `unchanged` has the objects that the last new plan found so, which saves a plan for each of them.
+async fn is_done_meanwhile(
+    deps: &Arc<AdminDeps>,
+    manifest: &Manifest,
+    options: &Options,
+    step: &ApplyStep,
+    unchanged: &mut BTreeSet<ObjectKey>,
+) -> bool {
+    if step.record.is_none() {
+        return revision(&deps.catalog.view(), &step.object).is_none();
+    }
+    if !unchanged.contains(&step.object) {
+        let Ok(again) = plan(deps, manifest, options).await else { return false };
+        let items = again.items.into_iter().filter(|item| item.action == Action::Unchanged);
+        *unchanged = items.map(|item| item.object).collect();
+    }
+    unchanged.contains(&step.object)
+}

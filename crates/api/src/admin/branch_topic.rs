@@ -1,0 +1,95 @@
+//! Make a topic that begins with what another one has. No message is copied: both share the files that have them.
+//!
+//! Law: when this answers, the branch has all that it shares, as safe as the topic promises.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::scan;
+use danube_catalog::change::BranchTopic;
+use danube_core::{Fault, Offset, Position, TopicName, WallMs};
+use danube_store::TopicLog;
+use danube_wire::proto::danube_admin as proto;
+use std::sync::Arc;
+
+/// Up to where, the last message included.
+#[derive(Clone, Copy)]
+enum Until {
+    Now,
+    Offset(u64),
+    Time(WallMs),
+}
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::BranchTopicRequest,
+) -> Result<proto::BranchTopicResponse, Fault> {
+    let source = TopicName::parse(&request.source_topic)?;
+    let target = TopicName::parse(&request.target_topic)?;
+    let until = match (request.at_offset, request.at_timestamp_ns) {
+        (None, None) => Until::Now,
+        (Some(offset), None) => Until::Offset(offset),
+        // The log knows milliseconds; what came later in the same one is wanted.
+        (None, Some(ns)) => Until::Time(WallMs(ns / 1_000_000)),
+        (Some(_), Some(_)) => {
+            return Err(Fault::invalid(format!(
+                "topic `{source}` can be branched at an offset or at a time; give one of at_offset and at_timestamp_ns"
+            )));
+        }
+    };
+    let view = deps.catalog.view();
+    let partitions = deps.catalog.partitions(&source)?;
+    if let (Until::Offset(_), true) = (until, partitions.len() > 1) {
+        return Err(Fault::invalid(format!(
+            "topic `{source}` has {} partitions, each with offsets of its own; branch it at a time, or as it is now",
+            partitions.len()
+        )));
+    }
+    let mut ends = Vec::with_capacity(partitions.len());
+    for partition in partitions {
+        let Some(topic) = view.topic(&partition) else { continue };
+        let log = deps.topics.log_of(&partition, topic)?;
+        ends.push(end(&partition, &log, until).await?);
+    }
+    let last = ends.iter().map(|end| end.0.saturating_sub(1)).max().unwrap_or(0);
+    let change = BranchTopic { source: source.clone(), target: target.clone(), ends };
+    deps.access.commit_and_wait_as(change, &caller).await?;
+    let mut shared = (0, 0);
+    for partition in deps.catalog.partitions(&target)? {
+        // It is loaded once its log has what it shares.
+        deps.topics.get(&partition).await?;
+        if let Some(topic) = deps.catalog.view().topic(&partition) {
+            let (segments, messages) = deps.topics.log_of(&partition, topic)?.parts();
+            shared = (shared.0 + segments, shared.1 + messages);
+        }
+    }
+    tracing::info!(topic = %target, %source, last, "branched");
+    Ok(proto::BranchTopicResponse {
+        success: true,
+        source_topic: source.to_string(),
+        target_topic: target.to_string(),
+        branched_up_to_offset: last,
+        copied_segments: u32::try_from(shared.0).unwrap_or(u32::MAX),
+        copied_local_messages: shared.1,
+    })
+}
+
+/// One past the last offset that is shared.
+async fn end(name: &TopicName, log: &TopicLog, until: Until) -> Result<Offset, Fault> {
+    let bounds = log.bounds();
+    match until {
+        Until::Now => Ok(bounds.next),
+        Until::Offset(offset) if (bounds.start.0..bounds.next.0).contains(&offset) => {
+            Ok(Offset(offset + 1))
+        }
+        Until::Offset(offset) if bounds.start == bounds.next => Err(Fault::precondition(format!(
+            "topic `{name}` has no message at offset {offset}; it is empty"
+        ))),
+        Until::Offset(offset) => Err(Fault::precondition(format!(
+            "topic `{name}` has no message at offset {offset}; it has those from {} to {}",
+            bounds.start,
+            bounds.next.0 - 1
+        ))),
+        Until::Time(at) => scan::locate(log, Position::Time(WallMs(at.0.saturating_add(1)))).await,
+    }
+}

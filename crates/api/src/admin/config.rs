@@ -1,0 +1,93 @@
+//! The configuration beside storage and load manager: what is set for the brokers' own disks, and what this one was started with.
+//!
+//! Law: what is not said stays as it is.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::Wal;
+use danube_catalog::change::ConfigureWal;
+use danube_core::Fault;
+use danube_wire::proto::danube_admin as proto;
+use serde_json::json;
+use std::sync::Arc;
+
+pub(super) async fn wal(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::ConfigureWalRetentionRequest,
+) -> Result<proto::ConfigureWalRetentionResponse, Fault> {
+    let view = deps.catalog.view();
+    let now = view.wal();
+    let next = |given: Option<u64>, now: Option<u64>| given.or(now).filter(|value| *value > 0);
+    let retained = |given, now: Option<u64>| next(given, now.filter(|_| !request.clear_retention));
+    let set = Wal {
+        retention_time_minutes: retained(
+            request.retention_time_minutes,
+            now.retention_time_minutes,
+        ),
+        retention_size_mb: retained(request.retention_size_mb, now.retention_size_mb),
+        check_interval_minutes: retained(
+            request.check_interval_minutes,
+            now.check_interval_minutes,
+        ),
+        rotate_max_bytes: next(request.rotate_max_bytes, now.rotate_max_bytes),
+        rotate_max_hours: next(request.rotate_max_hours, now.rotate_max_hours),
+        flush_interval_ms: next(request.flush_interval_ms, now.flush_interval_ms),
+        flush_max_batch_bytes: next(request.flush_max_batch_bytes, now.flush_max_batch_bytes),
+    };
+    if set != now {
+        deps.access.commit_and_wait_as(ConfigureWal { set }, &caller).await?;
+    }
+    let mut told = json!(set);
+    if view.storage().is_none() && set.retention_time_minutes.or(set.retention_size_mb).is_some() {
+        told["note"] = json!(
+            "only what a shared store has leaves a disk, and there is none; how long messages are kept is \
+             said per topic: danube ctl topics configure TOPIC --retention-time 7d"
+        );
+    }
+    if request.cache_capacity.is_some() {
+        told["cache_capacity"] =
+            json!("without effect: all topics share one cache, of storage.cache_bytes");
+    }
+    Ok(proto::ConfigureWalRetentionResponse { success: true, message: told.to_string() })
+}
+
+pub(super) async fn export(
+    deps: &AdminDeps,
+    request: proto::ExportClusterConfigRequest,
+) -> Result<proto::ExportClusterConfigResponse, Fault> {
+    let own = deps.catalog.node().0;
+    if let Some(other) = request.broker_id.filter(|asked| *asked != own) {
+        return Err(Fault::precondition(format!(
+            "this is broker {own}, and only broker {other} knows what it was started with; ask it with \
+             --endpoint: danube ctl brokers list has the addresses"
+        )));
+    }
+    let Some(files) = &deps.config_files else {
+        return Err(Fault::precondition(
+            "this broker is part of a program that has no configuration file",
+        ));
+    };
+    let (format, content) = match request.format.to_ascii_lowercase().as_str() {
+        "" | "yaml" | "yml" => ("yaml", &files.yaml),
+        "json" => ("json", &files.json),
+        other => {
+            let other = other.escape_debug();
+            return Err(Fault::invalid(format!("`{other}` is no format; there are yaml and json")));
+        }
+    };
+    Ok(proto::ExportClusterConfigResponse {
+        success: true,
+        format: format.to_owned(),
+        content: content.clone(),
+    })
+}
+
+/// The configuration of a broker as files that it can be started with, without secrets.
+#[derive(Debug, Clone)]
+pub struct ConfigFiles {
+    /// As YAML.
+    pub yaml: String,
+    /// As JSON.
+    pub json: String,
+}

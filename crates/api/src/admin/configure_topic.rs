@@ -1,0 +1,46 @@
+//! Set what a topic has beside its intent: durability, retention, limits, labels.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::TopicOverrides;
+use danube_catalog::change::{ConfigureTopic, Outcome};
+use danube_catalog::settings::{Limit, Limits};
+use danube_core::intent::Persistence;
+use danube_core::{Fault, TopicName, WalSyncMode};
+use danube_wire::proto::control;
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: control::ConfigureTopicRequest,
+) -> Result<control::ConfigureTopicResponse, Fault> {
+    let topic = TopicName::parse(&request.topic)?;
+    deps.catalog.partitions(&topic)?;
+    let named = |(name, value): (String, u32)| Ok::<_, Fault>((Limit::parse(&name)?, value));
+    let set = TopicOverrides {
+        wal_sync_mode: request.wal_sync_mode.as_deref().map(WalSyncMode::parse).transpose()?,
+        persistence: request.persistence.as_deref().map(Persistence::parse).transpose()?,
+        retention_time_ms: request.retention_time_ms,
+        retention_bytes: request.retention_bytes,
+        dead_letter_topic: request
+            .dead_letter_topic
+            .as_deref()
+            .map(TopicName::parse)
+            .transpose()?,
+        limits: request.limits.into_iter().map(named).collect::<Result<Limits, Fault>>()?,
+        labels: request.labels.into_iter().collect(),
+        queue: request.queue.into_iter().collect(),
+        ..TopicOverrides::default()
+    };
+    let change = ConfigureTopic { topic: topic.clone(), set, clear: request.clear };
+    let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
+    let topics = match &outcome {
+        Outcome::TopicConfigured { topics, .. } => {
+            topics.iter().map(|topic| topic.name.to_string()).collect()
+        }
+        _ => Vec::new(),
+    };
+    tracing::info!(%topic, "configured");
+    Ok(control::ConfigureTopicResponse { topics })
+}

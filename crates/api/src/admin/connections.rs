@@ -1,0 +1,117 @@
+//! Who is connected to this broker, and what they do here.
+//!
+//! Law: a topic is asked who holds its messages only when its figures say that somebody does.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::peer::{Peer, Role};
+use danube_catalog::Catalog;
+use danube_core::{ConsumerId, Fault, ProducerId, TopicId, TopicName};
+use danube_wire::proto::control::{self, Connection, Consumed};
+use futures::{StreamExt, stream};
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+/// Connections that are told.
+const LEN_MAX: u32 = 1_000;
+/// Topics, and subscriptions, that are named of one connection.
+const NAMED_MAX: usize = 5;
+/// Topics that are asked at a time.
+const ASKED_MAX: usize = 64;
+
+pub(super) async fn list(
+    deps: &Arc<AdminDeps>,
+    request: control::ListConnectionsRequest,
+) -> Result<control::ListConnectionsResponse, Fault> {
+    if !(1..=LEN_MAX).contains(&request.limit) {
+        return Err(Fault::invalid(format!(
+            "cannot tell `{}` connections at once; ask for 1 to {LEN_MAX}",
+            request.limit
+        )));
+    }
+    let view = deps.catalog.view();
+    let wanted = match &request.topic {
+        Some(name) => {
+            let partitions = deps.catalog.partitions(&TopicName::parse(name)?)?;
+            let ids = partitions.iter().filter_map(|name| view.topic(name).map(|topic| topic.id));
+            Some(ids.collect::<HashSet<TopicId>>())
+        }
+        None => None,
+    };
+    let lives = |id: ProducerId| {
+        let topic = id.topic().and_then(|topic| deps.topics.if_loaded(topic));
+        topic.is_some_and(|topic| topic.has_producer(id))
+    };
+    let mut found: Vec<(u64, Peer, Vec<Role>)> = Vec::new();
+    for peer in deps.connections.peers() {
+        let mut roles = peer.roles(lives);
+        if let Some(wanted) = &wanted {
+            roles.retain(|role| wanted.contains(&role.topic()));
+            if roles.is_empty() {
+                continue;
+            }
+        }
+        found.push((0, peer, roles));
+    }
+    let held = held(deps, found.iter().flat_map(|(_, _, roles)| roles)).await;
+    for (in_flight, _, roles) in &mut found {
+        *in_flight = roles.iter().filter_map(|role| held.get(&role.consumer()?)).sum();
+    }
+    found.sort_by_key(|(in_flight, peer, _)| (Reverse(*in_flight), peer.since()));
+    let total = found.len() as u64;
+    let told = found.iter().take(request.limit as usize);
+    let connections = told.map(|(in_flight, peer, roles)| tell(&view, *in_flight, peer, roles));
+    Ok(control::ListConnectionsResponse { connections: connections.collect(), total })
+}
+
+/// How many messages each consumer holds that holds any.
+async fn held(
+    deps: &Arc<AdminDeps>,
+    roles: impl Iterator<Item = &Role>,
+) -> HashMap<ConsumerId, u64> {
+    let now = deps.clock.now();
+    let topics: HashSet<TopicId> =
+        roles.filter_map(Role::consumer).filter_map(ConsumerId::topic).collect();
+    let holding = topics.into_iter().filter_map(|topic| {
+        let handle = deps.topics.if_loaded(topic)?;
+        (handle.vitals().read(now).sums.in_flight > 0).then_some(handle)
+    });
+    let asked = stream::iter(holding).map(async |topic| topic.describe().await);
+    let told = asked.buffer_unordered(ASKED_MAX).collect::<Vec<_>>().await;
+    // One that does not answer is on its way out, and what it had out comes back.
+    let subscriptions = told.into_iter().flatten().flat_map(|topic| topic.subscriptions);
+    let consumers = subscriptions.flat_map(|subscription| subscription.consumers);
+    consumers.map(|consumer| (consumer.id, consumer.in_flight)).collect()
+}
+
+fn tell(view: &Catalog, in_flight: u64, peer: &Peer, roles: &[Role]) -> Connection {
+    let (mut publishes, mut consumes) = (BTreeSet::new(), BTreeSet::new());
+    for role in roles {
+        // One that was deleted just now is nobody's any more.
+        let Some((name, _)) = view.topic_by_id(role.topic()) else { continue };
+        let name = name.partition().map_or_else(|| name.clone(), |(base, _)| base);
+        match role {
+            Role::Producer(_) => drop(publishes.insert(name)),
+            Role::Consumer { subscription, .. } => drop(consumes.insert((name, subscription))),
+        }
+    }
+    Connection {
+        address: peer.address().to_string(),
+        client: peer.client().to_owned(),
+        wire: peer.wire().to_owned(),
+        since: peer.since().0,
+        principal: peer.principal().to_owned(),
+        in_flight,
+        publishes_total: publishes.len() as u64,
+        consumes_total: consumes.len() as u64,
+        publishes: publishes.iter().take(NAMED_MAX).map(TopicName::to_string).collect(),
+        consumes: consumes
+            .iter()
+            .take(NAMED_MAX)
+            .map(|(topic, subscription)| Consumed {
+                topic: topic.to_string(),
+                subscription: subscription.to_string(),
+            })
+            .collect(),
+    }
+}

@@ -1,0 +1,131 @@
+//! Make a topic, plain or partitioned, with or without an intent.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::TopicOverrides;
+use danube_catalog::change::{Change, ConfigureTopic, CreateTopic, Outcome};
+use danube_core::intent::Persistence;
+use danube_core::{Delivery, Fault, Intent, TopicName};
+use danube_wire::convert;
+use danube_wire::proto::{control, danube_admin as proto};
+
+pub(super) async fn plain(
+    deps: &AdminDeps,
+    caller: Caller,
+    request: proto::NewTopicRequest,
+) -> Result<proto::TopicResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let (intent, delivery) = strategy(&name, request.intent, request.dispatch_strategy)?;
+    let change = CreateTopic {
+        name,
+        partitions: None,
+        intent,
+        delivery,
+        schema_subject: request.schema_subject,
+        dead_letter_topic: None,
+        implicit: false,
+    };
+    let change = change.or_intent(&deps.catalog.view(), deps.default_intent);
+    create(deps, &caller, change).await?;
+    Ok(proto::TopicResponse { success: true })
+}
+
+pub(super) async fn partitioned(
+    deps: &AdminDeps,
+    caller: Caller,
+    request: proto::PartitionedTopicRequest,
+) -> Result<proto::TopicResponse, Fault> {
+    let name = TopicName::parse(&request.base_name)?;
+    let (intent, delivery) = strategy(&name, request.intent, request.dispatch_strategy)?;
+    let change = CreateTopic {
+        name,
+        partitions: Some(request.partitions),
+        intent,
+        delivery,
+        schema_subject: request.schema_subject,
+        dead_letter_topic: None,
+        implicit: false,
+    };
+    let change = change.or_intent(&deps.catalog.view(), deps.default_intent);
+    create(deps, &caller, change).await?;
+    Ok(proto::TopicResponse { success: true })
+}
+
+/// The compatible wire cannot leave the strategy out: NonReliable, its first value, says nothing beside
+/// an intent.
+fn strategy(
+    name: &TopicName,
+    intent: Option<String>,
+    strategy: i32,
+) -> Result<(Option<Intent>, Delivery), Fault> {
+    let asked = convert::delivery(strategy)?;
+    let asked = Some(asked).filter(|asked| intent.is_none() || *asked == Delivery::Reliable);
+    settle(name, intent.as_deref().map(Intent::parse).transpose()?, asked)
+}
+
+/// What a topic is for and how it delivers.
+fn settle(
+    name: &TopicName,
+    intent: Option<Intent>,
+    asked: Option<Delivery>,
+) -> Result<(Option<Intent>, Delivery), Fault> {
+    let own = intent.map(|intent| intent.expand(name).delivery);
+    if let (Some(intent), Some(own), Some(asked)) = (intent, own, asked)
+        && own != asked
+    {
+        return Err(Fault::invalid(format!(
+            "intent `{intent}` means delivery {}, but {} was asked for; leave one of them out",
+            own.as_str(),
+            asked.as_str()
+        )));
+    }
+    Ok((intent, own.or(asked).unwrap_or(Delivery::NonReliable)))
+}
+
+pub(super) async fn with_intent(
+    deps: &AdminDeps,
+    caller: Caller,
+    request: control::CreateTopicRequest,
+) -> Result<control::CreateTopicResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let asked = request.delivery.as_deref().map(convert::delivery_word).transpose()?;
+    // Who says how it delivers has said enough.
+    let default = deps.default_intent.filter(|_| asked.is_none());
+    let intent = request.intent.as_deref().map(Intent::parse).transpose()?.or(default);
+    let (intent, delivery) = settle(&name, intent, asked)?;
+    let level = request.persistence.as_deref().map(Persistence::parse).transpose()?;
+    if let Some(level) = level {
+        deps.catalog.view().check_persistence(level, delivery)?;
+    }
+    let change = CreateTopic {
+        name: name.clone(),
+        partitions: request.partitions,
+        intent,
+        delivery,
+        schema_subject: request.schema_subject,
+        dead_letter_topic: None,
+        implicit: false,
+    };
+    let topics = create(deps, &caller, change).await?;
+    if level.is_some() {
+        let set = TopicOverrides { persistence: level, ..TopicOverrides::default() };
+        let change = ConfigureTopic { topic: name, set, clear: Vec::new() };
+        deps.access.commit_and_wait_as(change, &caller).await?;
+    }
+    Ok(control::CreateTopicResponse { topics })
+}
+
+/// Proposes the topic; answers everything that was made.
+async fn create(
+    deps: &AdminDeps,
+    caller: &Caller,
+    change: CreateTopic,
+) -> Result<Vec<String>, Fault> {
+    let change = Change::CreateTopic(change);
+    let outcome = deps.access.commit_and_wait_as(change, caller).await?;
+    let Outcome::TopicCreated { created, dead_letter } = outcome else { return Ok(Vec::new()) };
+    let made: Vec<String> =
+        created.iter().chain(&dead_letter).map(|topic| topic.name.to_string()).collect();
+    tracing::info!(topics = ?made, "created");
+    Ok(made)
+}

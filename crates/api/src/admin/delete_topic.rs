@@ -1,0 +1,60 @@
+//! Remove a topic with all its partitions, subscriptions and messages. Its dead letters go along if there are
+//! none; else they stay: they are a topic of their own, and may be the only copy of something.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::Catalog;
+use danube_catalog::change::DeleteTopic;
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::danube_admin as proto;
+use std::sync::Arc;
+
+/// Dead-letter topics that are remembered after they were deleted along with their topic.
+const REMEMBERED_MAX: usize = 100_000;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::TopicRequest,
+) -> Result<proto::TopicResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    if was_deleted_with_source(deps, &name) {
+        return Ok(proto::TopicResponse { success: true });
+    }
+    let letters = own_letters(&deps.catalog.view(), &name);
+    let change = DeleteTopic { name: name.clone() };
+    // From here on nobody loads it again; then whoever has it loaded lets go.
+    deps.access.commit_and_wait_as(change, &caller).await?;
+    tracing::info!(topic = %name, "deleted");
+    if let Some(letters) = letters
+        && deps.topics.remove_if_empty(&letters, caller.by("")).await?
+    {
+        tracing::info!(topic = %letters, "deleted, as there were no dead letters");
+        let mut deleted = deps.state.deleted_with_source.lock();
+        if deleted.len() == REMEMBERED_MAX {
+            deleted.pop_front();
+        }
+        deleted.push_back(letters);
+    }
+    Ok(proto::TopicResponse { success: true })
+}
+
+/// Returns true, once, for a dead-letter topic that went with its topic. The first release kept such a
+/// topic, so its scripts delete both, one after the other.
+fn was_deleted_with_source(deps: &AdminDeps, name: &TopicName) -> bool {
+    if !name.is_dead_letter() || !deps.catalog.view().partitions(name).is_empty() {
+        return false;
+    }
+    let mut deleted = deps.state.deleted_with_source.lock();
+    let at = deleted.iter().rposition(|known| known == name);
+    at.and_then(|at| deleted.remove(at)).is_some()
+}
+
+/// The topic that was made for the dead letters of this one alone.
+fn own_letters(view: &Catalog, name: &TopicName) -> Option<TopicName> {
+    let partitions = view.partitions(name);
+    let first = view.topic(partitions.first()?)?;
+    first
+        .dead_letter_topic(name)
+        .filter(|letters| name.dead_letter().is_ok_and(|own| own == *letters))
+}

@@ -1,0 +1,86 @@
+//! How the cluster does, its brokers, and the topics that move.
+//!
+//! Law: it is answered without a quorum too, and by a broker that is alone.
+
+use super::cluster::state;
+use danube_broker_telemetry::Clock;
+use crate::admin::deps::AdminDeps;
+use danube_catalog::change::LEVEL;
+use danube_catalog::{Catalog, Diagnosis, Finding, Presence, Topic};
+use danube_core::{Fault, NodeId, TopicName};
+use danube_meta::Member;
+use danube_wire::proto::control::{self, ClusterFinding, ClusterMember, TopicMove};
+
+/// Moves that are named.
+const MOVES_MAX: usize = 100;
+
+pub(super) async fn call(
+    deps: &AdminDeps,
+    _: control::DescribeClusterRequest,
+) -> Result<control::DescribeClusterResponse, Fault> {
+    let members = deps.catalog.meta().members().await?;
+    let view = deps.catalog.view();
+    let presence =
+        |it: &Member| Presence { node: it.node, votes: it.votes, is_alive: it.is_alive() };
+    let present: Vec<Presence> = members.iter().map(presence).collect();
+    let checks = deps.storage_checks.check_all_folders(&present).await;
+    let Diagnosis { health, findings } =
+        view.diagnose_with_folders(&present, &checks, Clock::wall());
+    let findings = findings.into_iter().map(|Finding { what, next }| ClusterFinding { what, next });
+    let mut moving = view.topics().filter_map(|(name, topic)| moving(&view, name, topic));
+    let moves: Vec<TopicMove> = moving.by_ref().take(MOVES_MAX).collect();
+    Ok(control::DescribeClusterResponse {
+        health: health.to_owned(),
+        findings: findings.collect(),
+        members: members.iter().filter_map(|it| member(deps, &view, it)).collect(),
+        moves_total: (moves.len() + moving.count()) as u64,
+        moves,
+        // A broker that is alone uses whatever it knows.
+        level: if deps.catalog.in_cluster() { view.level() } else { LEVEL },
+    })
+}
+
+/// `None` for one that was added a moment ago, and has not said yet where it is.
+fn member(deps: &AdminDeps, view: &Catalog, member: &Member) -> Option<ClusterMember> {
+    let (address, state, reason, level) = match view.broker(member.node) {
+        Some(it) => (&*it.at.broker, state(it, Some(member)), &*it.reason, it.level),
+        None if !deps.catalog.in_cluster() => (deps.broker_url.as_str(), "active", "", LEVEL),
+        None => return None,
+    };
+    let role = match (member.leads && member.is_alive(), member.votes) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    };
+    Some(ClusterMember {
+        broker_id: member.node.0,
+        address: address.to_owned(),
+        state: state.to_owned(),
+        reason: reason.to_owned(),
+        role: role.to_owned(),
+        topics: view.topics_owned(member.node),
+        pinned: view.pinned(member.node).count() as u64,
+        level,
+    })
+}
+
+fn moving(view: &Catalog, name: &TopicName, topic: &Topic) -> Option<TopicMove> {
+    let is_away = |node: NodeId| view.broker(node).is_some_and(|it| it.away_since.is_some());
+    let (to, waits_for) = match (topic.failover, topic.moving_to) {
+        (Some(failover), _) => (failover.heir, "its copy from shared storage"),
+        (None, Some(to)) if is_away(topic.owner) => (to, "its owner, who is away"),
+        (None, to) => (to?, "its copy from its owner"),
+    };
+    let waits_for = waits_for.to_owned();
+    let since = match topic.failover {
+        Some(_) => view.broker(topic.owner).and_then(|it| it.away_since),
+        None => topic.assigned_at,
+    };
+    Some(TopicMove {
+        topic: name.to_string(),
+        from: topic.owner.0,
+        to: to.0,
+        waits_for,
+        since_ms: since.map(|at| at.0),
+    })
+}

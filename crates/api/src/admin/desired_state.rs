@@ -1,0 +1,91 @@
+//! Manifests in the words of the existing product: the same plan, told in fewer of them.
+
+use super::apply;
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::manifest::PROBLEMS_MAX;
+use danube_core::Fault;
+use danube_wire::proto::control::{
+    ApplyManifestRequest, ApplyManifestResponse, ManifestFile, PlanItem,
+};
+use danube_wire::proto::danube_admin as proto;
+use std::sync::Arc;
+
+pub(super) async fn plan(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::PlanDesiredStateRequest,
+) -> Result<proto::PlanDesiredStateResponse, Fault> {
+    let whole = whole(request.manifest, request.prune, request.force_delete_non_empty);
+    let whole = ApplyManifestRequest { dry_run: true, ..whole };
+    let answer = accepted(apply::call(deps, caller, whole).await?)?;
+    Ok(proto::PlanDesiredStateResponse {
+        has_destructive_changes: answer.items.iter().any(|item| item.action == "prune"),
+        actions: answer.items.iter().filter_map(action).collect(),
+    })
+}
+
+pub(super) async fn apply(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::ApplyDesiredStateRequest,
+) -> Result<proto::ApplyDesiredStateResponse, Fault> {
+    let whole = whole(request.manifest, request.prune, request.force_delete_non_empty);
+    let answer = accepted(apply::call(deps, caller, whole).await?)?;
+    let done = answer.items.iter().filter(|item| item.result == "done");
+    let applied: Vec<_> = done.filter_map(action).collect();
+    let undone = answer.items.iter().find(|item| !item.error.is_empty());
+    let message = match undone {
+        None => format!("{} changes made", applied.len()),
+        Some(item) => format!(
+            "{} changes made; {} `{}` was not: {}; apply again",
+            applied.len(),
+            item.kind,
+            item.name,
+            item.error
+        ),
+    };
+    Ok(proto::ApplyDesiredStateResponse { success: undone.is_none(), applied, message })
+}
+
+fn whole(text: String, prune: bool, force: bool) -> ApplyManifestRequest {
+    let files = vec![ManifestFile { name: "manifest".to_owned(), text }];
+    ApplyManifestRequest { files, prune, force, ..ApplyManifestRequest::default() }
+}
+
+/// The answer, unless there is something wrong that makes it no plan.
+fn accepted(answer: ApplyManifestResponse) -> Result<ApplyManifestResponse, Fault> {
+    if !answer.problems.is_empty() {
+        let problems = answer.problems.iter().map(|problem| {
+            let line = problem.line.map_or(String::new(), |line| format!("line {line}: "));
+            format!("{line}{} {}", problem.entry, problem.why)
+        });
+        let problems = problems.collect::<Vec<_>>().join("; ");
+        return Err(Fault::invalid(format!("the manifest cannot be applied: {problems}")));
+    }
+    if answer.refused {
+        let held = answer.items.iter().filter(|item| !item.why.is_empty()).take(PROBLEMS_MAX);
+        let held = held.map(|item| format!("{} `{}`: {}", item.kind, item.name, item.why));
+        let held = held.collect::<Vec<_>>().join("; ");
+        return Err(Fault::precondition(format!("nothing was changed: {held}")));
+    }
+    Ok(answer)
+}
+
+/// What is done with an object; nothing of one that is as it should be.
+fn action(item: &PlanItem) -> Option<proto::DesiredStateAction> {
+    let verb = match &*item.action {
+        "prune" => "delete",
+        "unchanged" => return None,
+        other => other,
+    };
+    let fields = item.fields.iter().map(|change| {
+        let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "nothing".to_owned());
+        format!("{} from {} to {}", change.field, text(&change.old), text(&change.new))
+    });
+    Some(proto::DesiredStateAction {
+        kind: format!("{verb}_{}", item.kind),
+        resource: item.name.clone(),
+        details: fields.collect::<Vec<_>>().join(", "),
+    })
+}

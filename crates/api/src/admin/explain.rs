@@ -1,0 +1,43 @@
+//! Every effective setting of a topic, and where each comes from.
+
+use crate::admin::deps::AdminDeps;
+use danube_catalog::settings::{Explained, Unheard, explain};
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::control;
+
+pub(super) async fn call(
+    deps: &AdminDeps,
+    request: control::ExplainTopicRequest,
+) -> Result<control::ExplainTopicResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let view = deps.catalog.view();
+    let partitions = deps.catalog.partitions(&name)?;
+    let first = partitions.first().and_then(|first| Some((first, view.topic(first)?)));
+    let (first, topic) =
+        first.ok_or_else(|| Fault::not_found(format!("topic `{name}` was deleted")))?;
+    let found = explain(&view, first, topic, deps.catalog.defaults());
+    Ok(control::ExplainTopicResponse {
+        name: first.to_string(),
+        partitions: if *first == name {
+            0
+        } else {
+            u32::try_from(partitions.len()).unwrap_or(u32::MAX)
+        },
+        settings: found.settings.into_iter().map(setting).collect(),
+        publish: found.publish,
+        ack: found.ack,
+        unheard: Unheard::of(&view, first, topic).map(|unheard| unheard.tell(&name)),
+        awaited: topic.policies_ahead.iter().map(|(name, _)| name.to_string()).collect(),
+        failures: found.failures.into_iter().map(|(name, says)| (name.to_string(), says)).collect(),
+    })
+}
+
+pub(super) fn setting(found: Explained) -> control::ExplainedSetting {
+    control::ExplainedSetting {
+        subscription: found.subscription.map(|name| name.to_string()),
+        name: found.name.to_owned(),
+        value: found.value,
+        unit: found.unit.to_owned(),
+        origin: found.origin.as_str().to_owned(),
+    }
+}

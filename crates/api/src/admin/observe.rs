@@ -1,0 +1,73 @@
+//! What this broker said and did lately: lines of its log, and an hour of its metrics.
+
+use danube_broker_telemetry::Clock;
+use crate::admin::deps::AdminDeps;
+use danube_broker_telemetry::logs::{self, LogLine, Wanted};
+use danube_broker_telemetry::metrics::{Selector, Told};
+use danube_core::{Fault, WallMs};
+use danube_wire::proto::danube_admin as proto;
+
+/// Lines of an answer unless somebody says otherwise.
+const LINES: u32 = 100;
+
+pub(super) async fn logs(
+    deps: &AdminDeps,
+    request: proto::GetBrokerLogsRequest,
+) -> Result<proto::GetBrokerLogsResponse, Fault> {
+    let limit = if request.limit == 0 { LINES } else { request.limit };
+    let wanted = Wanted {
+        level: logs::level(&request.level)?,
+        target: request.target,
+        contains: request.contains.to_lowercase(),
+        since: WallMs(request.since_ms),
+        limit: limit as usize,
+    };
+    let (lines, total) = deps.logs.find(&wanted);
+    Ok(proto::GetBrokerLogsResponse {
+        broker_id: deps.catalog.node().0,
+        entries: lines.into_iter().map(entry).collect(),
+        total_buffered: total as u64,
+    })
+}
+
+fn entry(line: LogLine) -> proto::LogEntry {
+    proto::LogEntry {
+        timestamp_ms: line.at.0,
+        level: line.level.to_string(),
+        target: line.target,
+        message: line.message,
+        fields: line.fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+    }
+}
+
+pub(super) async fn metrics(
+    deps: &AdminDeps,
+    request: proto::GetMetricsSnapshotRequest,
+) -> Result<proto::GetMetricsSnapshotResponse, Fault> {
+    let selectors = request.metric_names.iter().map(|name| Selector::parse(name));
+    let selectors: Vec<Selector> = selectors.collect::<Result<_, _>>()?;
+    let now = Clock::wall();
+    let since = match request.window_seconds {
+        0 => WallMs(0),
+        window => WallMs(now.0.saturating_sub(u64::from(window) * 1_000)),
+    };
+    let series = deps.status.history(&selectors, now, since);
+    Ok(proto::GetMetricsSnapshotResponse {
+        broker_id: deps.catalog.node().0,
+        collected_at_ms: now.0,
+        series: series.into_iter().map(series_of).collect(),
+    })
+}
+
+fn series_of(told: Told) -> proto::MetricSeries {
+    let Told { series, kind, value, history } = told;
+    let labels = series.labels.into_iter().map(|(name, value)| (name.to_owned(), value));
+    let point = |(timestamp_ms, value)| proto::MetricPoint { timestamp_ms, value };
+    proto::MetricSeries {
+        name: series.name.to_owned(),
+        kind: kind.to_owned(),
+        labels: labels.collect(),
+        current_value: value,
+        history: history.into_iter().map(point).collect(),
+    }
+}

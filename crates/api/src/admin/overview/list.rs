@@ -1,0 +1,55 @@
+//! Every topic partition by name, with what it is for and its figures, page by page.
+
+use super::{Part, merge};
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_core::{Fault, NamespaceName};
+use danube_wire::proto::control::{self, ListedTopic};
+use std::sync::Arc;
+
+/// Topics of one page.
+const PAGE_MAX: usize = 1_000;
+
+pub(in crate::admin) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: control::ListTopicsRequest,
+) -> Result<control::ListTopicsResponse, Fault> {
+    let view = deps.catalog.view();
+    let namespace = match request.namespace.as_str() {
+        "" => None,
+        name => Some(NamespaceName::parse(name)?),
+    };
+    // Another tenant's namespace is empty to this caller, whether or not it exists.
+    if namespace.as_ref().is_some_and(|name| caller.sees_namespace(&deps.access, &view, name)) {
+        crate::admin::existing_namespace(deps, &request.namespace)?;
+    }
+    let broker = match request.broker_id.as_str() {
+        "" => None,
+        id => Some(crate::admin::list_topics::check_broker(deps, id)?),
+    };
+    let is_there = |of: &NamespaceName| namespace.as_ref().is_none_or(|wanted| wanted == of);
+    let is_told = |topic| merge::is_told_here(deps, &caller, topic);
+    let mut topics = view.topics().filter(|(name, topic)| {
+        name.as_str() > request.after.as_str()
+            && broker.is_none_or(|broker| topic.owner == broker)
+            && (caller.answers_for.is_some() || is_told(topic))
+            && is_there(&name.namespace())
+            && caller.sees(&deps.access, &view, name)
+    });
+    let page = topics.by_ref().take(PAGE_MAX).map(|(name, topic)| {
+        let vital = is_told(topic).then(|| Part::look(deps, &view, name, topic).vital);
+        let vital = vital.unwrap_or_default();
+        ListedTopic {
+            name: name.to_string(),
+            broker_id: topic.owner.to_string(),
+            delivery: topic.delivery.as_str().to_owned(),
+            intent: topic.settings.as_ref().map(|known| known.intent.as_str().to_owned()),
+            backlog: vital.sums.backlog,
+            consumers: vital.sums.consumers,
+            in_per_s: vital.published_rate as f64 / 1_000.0,
+        }
+    });
+    let page = page.collect();
+    Ok(control::ListTopicsResponse { topics: page, has_more: topics.next().is_some() })
+}

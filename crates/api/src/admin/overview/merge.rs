@@ -1,0 +1,197 @@
+//! One answer of those that the brokers of a cluster give, each for the topics that it serves.
+//!
+//! Law: what somebody sees is the same whichever broker he asks.
+
+use super::{Order, ROWS_MAX};
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::Topic;
+use danube_wire::proto::control::{
+    Figures, ListTopicsRequest, ListTopicsResponse, ListedTopic, OverviewRequest, OverviewResponse,
+    TopicFigures,
+};
+use std::collections::BTreeMap;
+
+/// Topics that one broker tells another of at once: pages beyond are empty in a cluster.
+pub(super) const ASKED_MAX: u32 = 20_000;
+/// What needs attention, at most.
+const ATTENTION_MAX: usize = 50;
+
+/// Whether this broker tells of a topic: it serves it, or who does is silent.
+pub(super) fn is_told_here(deps: &AdminDeps, caller: &Caller, topic: &Topic) -> bool {
+    let owner = topic.owner;
+    !deps.catalog.in_cluster()
+        || owner == deps.catalog.node()
+        || caller.answers_for.as_ref().is_some_and(|it| it.0.contains(&owner))
+}
+
+/// Each broker is asked for the same page.
+pub(in crate::admin) fn as_it_is(_: &mut ListTopicsRequest) {}
+
+/// A page of topics: up to where everybody has told all that there are. The first answer names every topic and its owner, as
+/// around a move two brokers may each take it for the other's, or for their own; figures are those of that owner.
+pub(in crate::admin) fn topics(
+    _: &ListTopicsRequest,
+    answers: Vec<ListTopicsResponse>,
+) -> ListTopicsResponse {
+    let cut_off = answers.iter().filter(|answer| answer.has_more);
+    let end =
+        cut_off.filter_map(|answer| answer.topics.last()).map(|topic| topic.name.clone()).min();
+    let has_more = end.is_some();
+    let mut rows: BTreeMap<String, ListedTopic> = BTreeMap::new();
+    for row in answers.into_iter().flat_map(|answer| answer.topics) {
+        let is_on_page = end.as_ref().is_none_or(|end| row.name <= *end);
+        if is_on_page && rows.get(&row.name).is_none_or(|first| first.broker_id == row.broker_id) {
+            rows.insert(row.name.clone(), row);
+        }
+    }
+    let topics = rows.into_values().collect();
+    ListTopicsResponse { topics, has_more }
+}
+
+/// What each broker is asked for a page of all.
+pub(in crate::admin) fn widen(request: &mut OverviewRequest) {
+    (request.skip, request.limit) = (0, request.skip.saturating_add(request.limit).min(ASKED_MAX));
+}
+
+/// The first answer is that of the broker which was asked.
+pub(in crate::admin) fn overviews(
+    request: &OverviewRequest,
+    answers: Vec<OverviewResponse>,
+) -> OverviewResponse {
+    let order = Order::parse(&request.sort).unwrap_or(Order::Name);
+    let mut answers = answers.into_iter();
+    let mut all = answers.next().unwrap_or_default();
+    let mut rows: BTreeMap<String, TopicFigures> = BTreeMap::new();
+    let mut add = |told: Vec<TopicFigures>| {
+        let mut known = 0;
+        for row in told {
+            match rows.get_mut(&row.name) {
+                Some(same) => {
+                    // A row of many topics, of which each broker has some.
+                    same.figures = Some(sum(same.figures.take(), row.figures));
+                    same.topics += row.topics;
+                    same.dead_letters += row.dead_letters;
+                    known += 1;
+                }
+                None => drop(rows.insert(row.name.clone(), row)),
+            }
+        }
+        known
+    };
+    add(std::mem::take(&mut all.rows));
+    for answer in answers {
+        all.total = Some(sum(all.total.take(), answer.total));
+        all.topics += answer.topics;
+        all.attention.extend(answer.attention);
+        all.attention_total += answer.attention_total;
+        all.oldest = [all.oldest.take(), answer.oldest]
+            .into_iter()
+            .flatten()
+            .min_by_key(|it| it.publish_time);
+        all.found += answer.found - add(answer.rows);
+        all.log_files += answer.log_files;
+        all.log_bytes += answer.log_bytes;
+        all.cache_bytes += answer.cache_bytes;
+        all.log_failures += answer.log_failures;
+        all.fleet = match (all.fleet.take(), answer.fleet) {
+            (Some(one), Some(other)) => Some(TopicFigures {
+                figures: Some(sum(one.figures, other.figures)),
+                topics: one.topics + other.topics,
+                dead_letters: one.dead_letters + other.dead_letters,
+                ..one
+            }),
+            (one, other) => one.or(other),
+        };
+    }
+    all.attention.truncate(ATTENTION_MAX);
+    let mut rows: Vec<TopicFigures> = rows.into_values().collect();
+    if let Order::Figure(of) = order {
+        let figure = |row: &TopicFigures| row.figures.as_ref().map_or(0.0, of);
+        rows.sort_by(|a, b| figure(b).total_cmp(&figure(a)));
+    }
+    let page = rows.into_iter().skip(request.skip as usize);
+    all.rows = page.take(request.limit.min(ROWS_MAX) as usize).collect();
+    all
+}
+
+fn sum(one: Option<Figures>, other: Option<Figures>) -> Figures {
+    let (one, other) = (one.unwrap_or_default(), other.unwrap_or_default());
+    Figures {
+        in_per_s: one.in_per_s + other.in_per_s,
+        out_per_s: one.out_per_s + other.out_per_s,
+        backlog: one.backlog + other.backlog,
+        in_flight: one.in_flight + other.in_flight,
+        waiting: one.waiting + other.waiting,
+        blocked: one.blocked + other.blocked,
+        subscriptions: one.subscriptions + other.subscriptions,
+        consumers: one.consumers + other.consumers,
+        producers: one.producers + other.producers,
+        messages: one.messages + other.messages,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_ends_where_the_first_broker_has_told_no_more() {
+        let answer = |names: &[&str], has_more| ListTopicsResponse {
+            topics: names
+                .iter()
+                .map(|name| ListedTopic { name: (*name).to_owned(), ..ListedTopic::default() })
+                .collect(),
+            has_more,
+        };
+        let both = vec![answer(&["a", "d"], true), answer(&["b", "c", "e"], false)];
+        let page = topics(&ListTopicsRequest::default(), both);
+        let names: Vec<_> = page.topics.iter().map(|topic| &*topic.name).collect();
+        assert_eq!((names, page.has_more), (vec!["a", "b", "c", "d"], true));
+    }
+
+    #[test]
+    fn a_topic_that_moves_is_listed_once_with_the_figures_of_its_owner() {
+        let answer = |rows: &[(&str, &str, u64)]| {
+            let row = |(name, broker, backlog): &(&str, &str, u64)| {
+                let (name, broker_id) = ((*name).to_owned(), (*broker).to_owned());
+                ListedTopic { name, broker_id, backlog: *backlog, ..ListedTopic::default() }
+            };
+            ListTopicsResponse { topics: rows.iter().map(row).collect(), has_more: false }
+        };
+        let asked = answer(&[("came", "1", 3), ("stays", "2", 0), ("went", "2", 0)]);
+        let behind = answer(&[("came", "2", 9), ("stays", "2", 5)]);
+        let expected = answer(&[("came", "1", 3), ("stays", "2", 5), ("went", "2", 0)]);
+        assert_eq!(topics(&ListTopicsRequest::default(), vec![asked, behind]), expected);
+    }
+
+    #[test]
+    fn rows_of_the_same_name_are_one_and_the_page_is_of_all() {
+        let row = |name: &str, backlog| TopicFigures {
+            name: name.to_owned(),
+            figures: Some(Figures { backlog, ..Figures::default() }),
+            topics: 1,
+            ..TopicFigures::default()
+        };
+        let answer = |rows: Vec<TopicFigures>| OverviewResponse {
+            found: rows.len() as u64,
+            topics: rows.len() as u64,
+            rows,
+            ..OverviewResponse::default()
+        };
+        let answers = vec![
+            answer(vec![row("/agents/**", 5), row("/default/a", 1)]),
+            answer(vec![row("/agents/**", 4), row("/default/b", 7)]),
+        ];
+        let request = OverviewRequest {
+            sort: "backlog".to_owned(),
+            skip: 1,
+            limit: 5,
+            ..OverviewRequest::default()
+        };
+        let told = overviews(&request, answers);
+        let rows = told.rows.iter().map(|row| (&*row.name, row.topics)).collect::<Vec<_>>();
+        assert_eq!(rows, [("/default/b", 1), ("/default/a", 1)]);
+        assert_eq!((told.found, told.topics), (3, 4));
+    }
+}

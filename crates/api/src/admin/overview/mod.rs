@@ -1,0 +1,342 @@
+//! What the broker does now, what needs attention first, and a page of its topics with figures.
+//!
+//! One pass over the catalog. A loaded topic's figures are those that its actor left last, so that
+//! none is woken; what is not loaded does nothing, and the log knows how far it is. Only the few
+//! topics that seem to need attention are asked why.
+//!
+//! Law: a look costs what its answer shows and one short step per topic; nothing is loaded for it.
+
+mod attention;
+pub(super) mod list;
+pub(super) mod merge;
+mod oldest;
+
+use danube_broker_telemetry::Clock;
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::topic::Vital;
+use danube_catalog as catalog;
+use danube_core::name::PARTITION_INFIX;
+use danube_core::{
+    Delivery, Fault, NamespaceName, Offset, SubscriptionId, TopicName, TopicPattern,
+};
+use danube_store::{Bounds, TopicLog};
+use danube_wire::proto::control::{self, Figures, TopicFigures};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+/// Topics of one page.
+const ROWS_MAX: u32 = 500;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: control::OverviewRequest,
+) -> Result<control::OverviewResponse, Fault> {
+    let order = Order::parse(&request.sort)?;
+    let namespace = match request.namespace.as_str() {
+        "" => None,
+        name => Some(NamespaceName::parse(name)?),
+    };
+    // In a cluster each broker is asked for all that comes before the page as well.
+    let most = if deps.catalog.in_cluster() { merge::ASKED_MAX } else { ROWS_MAX };
+    if request.limit > most {
+        return Err(Fault::invalid(format!(
+            "cannot tell `{}` topics at once; ask for at most {most}",
+            request.limit
+        )));
+    }
+    let view = deps.catalog.view();
+    let seen = view.topics().filter(|(name, topic)| {
+        merge::is_told_here(deps, &caller, topic) && caller.sees(&deps.access, &view, name)
+    });
+    let parts: Vec<Part<'_>> =
+        seen.map(|(name, topic)| Part::look(deps, &view, name, topic)).collect();
+    let search = Search::parse(&request.search)?;
+    let found: Vec<&Part<'_>> = parts
+        .iter()
+        .filter(|part| {
+            let is_there = namespace.as_ref().is_none_or(|wanted| part.base.namespace() == *wanted);
+            is_there && search.finds(part)
+        })
+        .collect();
+    let fleet = match &search {
+        Search::Pattern(pattern) => fleet(pattern.to_string(), &found).map(Row::tell),
+        Search::All | Search::Text(_) | Search::Partition(_) => None,
+    };
+    let mut rows = rows(&found, &search);
+    order.sort(&mut rows);
+    let found = rows.len() as u64;
+    let page = rows.into_iter().skip(request.skip as usize).take(request.limit as usize);
+    let page = page.map(Row::tell).collect();
+    let (attention, attention_total) = attention::of(deps, &parts).await;
+    let stats = deps.store.stats();
+    Ok(control::OverviewResponse {
+        broker_id: deps.catalog.node().to_string(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        started_at: deps.started_at.0,
+        now: Clock::wall().0,
+        total: Some(sum(parts.iter())),
+        topics: count(parts.iter().filter(|part| part.source.is_none())).into(),
+        attention,
+        attention_total,
+        oldest: oldest::of(deps, &parts).await,
+        found,
+        rows: page,
+        log_files: stats.files + stats.segments,
+        log_bytes: stats.bytes + stats.segment_bytes,
+        cache_bytes: stats.cache_bytes,
+        log_failures: stats.failures,
+        fleet,
+    })
+}
+
+/// One topic partition as it stands.
+struct Part<'a> {
+    name: &'a TopicName,
+    /// The topic that it is one of the partitions of, or it.
+    base: TopicName,
+    /// 0 for a plain topic.
+    partitions: u32,
+    /// The topic whose dead letters lie in it, if that is still there.
+    source: Option<TopicName>,
+    topic: &'a catalog::Topic,
+    /// Where there is one.
+    log: Option<TopicLog>,
+    bounds: Bounds,
+    vital: Vital,
+    is_loaded: bool,
+}
+
+impl<'a> Part<'a> {
+    fn look(
+        deps: &AdminDeps,
+        view: &catalog::Catalog,
+        name: &'a TopicName,
+        topic: &'a catalog::Topic,
+    ) -> Part<'a> {
+        let of = name.partition().and_then(|(base, _)| Some((view.partition_count(&base)?, base)));
+        let (partitions, base) = of.unwrap_or_else(|| (0, name.clone()));
+        let is_there =
+            |name: &TopicName| view.topic(name).is_some() || view.partition_count(name).is_some();
+        let source = base.source_of_dead_letters().filter(is_there);
+        let log = (topic.delivery == Delivery::Reliable)
+            .then(|| deps.store.topic(topic.id, topic.epoch));
+        let nothing = Bounds { start: Offset(0), next: Offset(0) };
+        let bounds = log.as_ref().map_or(nothing, TopicLog::bounds);
+        let loaded = deps.topics.if_loaded(topic.id);
+        let vital = match (&loaded, &log) {
+            (Some(handle), _) => handle.vitals().read(deps.clock.now()),
+            (None, Some(log)) => asleep(log, bounds, topic, deps.topics.resting(topic.id)),
+            (None, None) => Vital::default(),
+        };
+        let is_loaded = loaded.is_some();
+        Part { name, base, partitions, source, topic, log, bounds, vital, is_loaded }
+    }
+
+    /// Dead letters that no replay has published again.
+    fn letters(&self) -> u64 {
+        let Some(log) = self.log.as_ref().filter(|_| self.name.is_dead_letter()) else { return 0 };
+        log.subscription(SubscriptionId::REPLAY, Offset(0))
+            .backlog(self.bounds.next)
+            .min(log.count())
+    }
+}
+
+/// The figures of a topic that is not loaded.
+fn asleep(log: &TopicLog, bounds: Bounds, topic: &catalog::Topic, consumers: u64) -> Vital {
+    let mut vital = Vital::default();
+    vital.sums.consumers = consumers;
+    for known in topic.subscriptions.values() {
+        let progress = log.subscription(known.id, known.start);
+        vital.sums.subscriptions += 1;
+        let backlog = progress.backlog(bounds.next);
+        vital.sums.backlog += backlog;
+        vital.sums.unattended += u64::from(backlog > 0);
+        vital.sums.blocked += progress.failures().filter(|(_, a)| a.blocked).count() as u64;
+    }
+    vital
+}
+
+fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> Figures {
+    let mut figures = Figures::default();
+    for Part { log, vital, .. } in parts {
+        figures.in_per_s += vital.published_rate as f64 / 1_000.0;
+        figures.out_per_s += vital.finished_rate as f64 / 1_000.0;
+        figures.backlog += vital.sums.backlog;
+        figures.in_flight += vital.sums.in_flight;
+        figures.waiting += vital.sums.waiting;
+        figures.blocked += vital.sums.blocked;
+        figures.subscriptions += vital.sums.subscriptions;
+        figures.consumers += vital.sums.consumers;
+        figures.producers += vital.producers;
+        figures.messages += log.as_ref().map_or(0, TopicLog::count);
+    }
+    figures
+}
+
+/// How many topics those are, a partitioned one as one.
+fn count<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> u32 {
+    let is_first = |name: &TopicName| name.partition().is_some_and(|(_, index)| index == 0);
+    let topics = parts.filter(|part| part.partitions == 0 || is_first(part.name));
+    u32::try_from(topics.count()).unwrap_or(u32::MAX)
+}
+
+/// A plain topic, all partitions of one, or many topics.
+struct Row<'a> {
+    name: String,
+    topic: &'a catalog::Topic,
+    topics: u32,
+    partitions: u32,
+    figures: Figures,
+    letters: u64,
+}
+
+/// A row for each topic, with its dead letters; one for all that a template made if nothing was
+/// searched for; one for each partition if partitions were.
+fn rows<'a>(parts: &[&'a Part<'a>], search: &Search) -> Vec<Row<'a>> {
+    let (is_all, apart) = (matches!(search, Search::All), matches!(search, Search::Partition(_)));
+    let shown: HashSet<&TopicName> = parts.iter().map(|part| &part.base).collect();
+    let mut rows = Vec::with_capacity(parts.len());
+    let mut made: BTreeMap<&TopicPattern, Vec<&Part<'_>>> = BTreeMap::new();
+    let mut partitioned: BTreeMap<&TopicName, Vec<&Part<'_>>> = BTreeMap::new();
+    let mut letters: HashMap<&str, u64> = HashMap::new();
+    for part in parts {
+        let source = part.source.as_ref().filter(|source| shown.contains(source));
+        match (&part.topic.template, source) {
+            (Some(template), _) if is_all => made.entry(template).or_default().push(part),
+            (_, Some(source)) => *letters.entry(source.as_str()).or_default() += part.letters(),
+            _ if part.partitions > 0 && !apart => {
+                partitioned.entry(&part.base).or_default().push(part);
+            }
+            _ => rows.extend(row(part.name.to_string(), &[part])),
+        }
+    }
+    rows.extend(partitioned.into_iter().filter_map(|(name, parts)| row(name.to_string(), &parts)));
+    for row in &mut rows {
+        row.letters += letters.get(row.name.as_str()).copied().unwrap_or(0);
+    }
+    rows.extend(made.into_iter().filter_map(|(name, parts)| fleet(name.to_string(), &parts)));
+    rows
+}
+
+/// A row for many topics.
+fn fleet<'a>(name: String, parts: &[&'a Part<'a>]) -> Option<Row<'a>> {
+    // What has failed lies beside the queues, and is none.
+    let queues = parts.iter().copied().filter(|part| !part.name.is_dead_letter());
+    let topics = count(queues).max(1);
+    Some(Row { topics, partitions: 0, ..row(name, parts)? })
+}
+
+fn row<'a>(name: String, parts: &[&'a Part<'a>]) -> Option<Row<'a>> {
+    let mut figures = sum(parts.iter().copied());
+    // Each partition has every subscription, and a producer and a consumer attach to each.
+    let most = |of: fn(&Vital) -> u64| parts.iter().map(|part| of(&part.vital)).max();
+    figures.subscriptions = most(|vital| vital.sums.subscriptions).unwrap_or(0);
+    figures.consumers = most(|vital| vital.sums.consumers).unwrap_or(0);
+    figures.producers = most(|vital| vital.producers).unwrap_or(0);
+    let letters = parts.iter().map(|part| part.letters()).sum();
+    let Part { topic, partitions, .. } = parts.first()?;
+    Some(Row { name, topic, topics: 0, partitions: *partitions, figures, letters })
+}
+
+/// Which topics somebody wants to see.
+enum Search {
+    All,
+    /// Those with this in their name, in lower case.
+    Text(String),
+    /// The same, of partitions.
+    Partition(String),
+    Pattern(TopicPattern),
+}
+
+impl Search {
+    fn parse(text: &str) -> Result<Search, Fault> {
+        Ok(match text {
+            "" => Search::All,
+            pattern if pattern.contains('*') => Search::Pattern(TopicPattern::parse(pattern)?),
+            text => match text.to_lowercase() {
+                text if text.contains(PARTITION_INFIX) => Search::Partition(text),
+                text => Search::Text(text),
+            },
+        })
+    }
+
+    fn finds(&self, part: &Part<'_>) -> bool {
+        match self {
+            Search::All => true,
+            Search::Text(text) => part.base.as_str().to_lowercase().contains(text),
+            Search::Partition(text) => part.name.as_str().to_lowercase().contains(text),
+            Search::Pattern(pattern) => pattern.matches(&part.base),
+        }
+    }
+}
+
+impl Row<'_> {
+    fn tell(self) -> TopicFigures {
+        TopicFigures {
+            name: self.name,
+            topics: self.topics,
+            partitions: self.partitions,
+            delivery: self.topic.delivery.as_str().to_owned(),
+            intent: self.topic.settings.as_ref().map(|known| known.intent.as_str().to_owned()),
+            wal_sync_mode: self.topic.wal_sync_mode().as_str().to_owned(),
+            persistence: self.topic.persistence().as_str().to_owned(),
+            figures: Some(self.figures),
+            dead_letters: self.letters,
+        }
+    }
+}
+
+/// In which order topics are told.
+#[derive(Debug, Clone, Copy)]
+enum Order {
+    Name,
+    /// By a figure, the highest first.
+    Figure(fn(&Figures) -> f64),
+}
+
+impl Order {
+    fn parse(word: &str) -> Result<Order, Fault> {
+        Ok(match word {
+            "" | "name" => Order::Name,
+            "backlog" => Order::Figure(|figures| figures.backlog as f64),
+            "in" => Order::Figure(|figures| figures.in_per_s),
+            "out" => Order::Figure(|figures| figures.out_per_s),
+            "blocked" => Order::Figure(|figures| figures.blocked as f64),
+            "consumers" => Order::Figure(|figures| figures.consumers as f64),
+            "messages" => Order::Figure(|figures| figures.messages as f64),
+            other => {
+                return Err(Fault::invalid(format!(
+                    "topics cannot be sorted by `{}`; known are name, backlog, in, out, blocked, \
+                     consumers, messages",
+                    other.escape_debug()
+                )));
+            }
+        })
+    }
+
+    fn sort(self, rows: &mut [Row<'_>]) {
+        rows.sort_unstable_by(|a, b| {
+            let by_figure = match self {
+                Order::Name => std::cmp::Ordering::Equal,
+                Order::Figure(of) => of(&b.figures).total_cmp(&of(&a.figures)),
+            };
+            by_figure.then_with(|| a.name.cmp(&b.name))
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_order_is_known_or_refused_with_the_known_ones() {
+        for word in ["", "name", "backlog", "in", "out", "blocked", "consumers", "messages"] {
+            assert!(Order::parse(word).is_ok(), "{word}");
+        }
+        let fault = Order::parse("size").expect_err("no such order");
+        assert!(fault.message.contains("`size`") && fault.message.contains("backlog"), "{fault}");
+    }
+}

@@ -1,0 +1,638 @@
+//! Publish dead letters again: one batch of a replay.
+//!
+//! The caller drives a replay call by call; what was done is remembered here. Each letter that was
+//! published again is noted in the journal of the dead-letter topic, as progress of a subscription
+//! with a number that the catalog never gives. So a replay that is cut short goes on where it was,
+//! and what a filter passed over stays for another one.
+//!
+//! The end is remembered too, until it is reached: what comes back while a replay runs is not taken
+//! for one of its letters, also when the replay is cut short and goes on later.
+//!
+//! Who asks for a replay has rights on the topic whose letters they are, and needs some on the topic that keeps
+//! them (`ReadPayload`) and on each that they go to (`Produce`): a letter that says where it came from gives none.
+//!
+//! Law: a letter is noted after its copy is as durable as its new topic promises, never before.
+//! Cut short at any point, at most the batch at hand is published twice.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::scan;
+use bytes::Bytes;
+use danube_catalog::access::Permission;
+use danube_core::delivery::{Progress, ProgressRecord, Step};
+use danube_core::ids::partition_of;
+use danube_core::{
+    Delivery, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId, TopicName,
+    WalSyncMode,
+};
+use danube_store::{Bounds, ReadLimit, TopicLog};
+use danube_wire::peer::Copies;
+use danube_wire::proto::{control, danube_admin as proto};
+use danube_wire::record::{self, Record, header};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Dead letters of one batch, and their bytes, apart from the first.
+const BATCH_LEN_MAX: u32 = 100;
+const BATCH_BYTES_MAX: usize = 8 << 20;
+/// Dead letters that one call looks at.
+const SCAN_LEN_MAX: u64 = 10_000;
+/// Longest wait for the caller's publish quota, in milliseconds.
+const QUOTA_WAIT_MS_MAX: u64 = 2_000;
+/// Records and bytes of one read.
+const READ: ReadLimit = ReadLimit { records_max: 256, bytes_max: 1 << 20 };
+/// Whose progress the replayed letters are.
+const REPLAY: SubscriptionId = SubscriptionId::REPLAY;
+/// Whose cursor is the end of a replay that has not come to it; 0 when there is none.
+const REPLAY_END: SubscriptionId = SubscriptionId::REPLAY_END;
+/// The name under which the broker publishes replays.
+const PRODUCER: &str = "danube-replay";
+
+/// Keeps others out of one topic's replay until it is dropped.
+struct Claim {
+    deps: Arc<AdminDeps>,
+    topic: TopicId,
+}
+
+impl Claim {
+    fn take(deps: &Arc<AdminDeps>, name: &TopicName, topic: TopicId) -> Result<Claim, Fault> {
+        if !deps.state.replaying.lock().insert(topic) {
+            return Err(Fault::retry(format!(
+                "a batch of `{name}` is being replayed by somebody else; try again in a moment"
+            )));
+        }
+        Ok(Claim { deps: Arc::clone(deps), topic })
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.deps.state.replaying.lock().remove(&self.topic);
+    }
+}
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: control::ReplayDeadLettersRequest,
+) -> Result<control::ReplayDeadLettersResponse, Fault> {
+    let plan = Plan::parse(deps, caller, request)?;
+    // A caller that vanishes drops this call; the batch comes to its end all the same, so that
+    // what was published is noted.
+    let batch = tokio::spawn(plan.run(Arc::clone(deps)));
+    batch.await.map_err(|error| Fault::internal(format!("the replay broke off: {error}")))?
+}
+
+/// Dead letters that one compatible call publishes, unless it says fewer.
+const COMPATIBLE_LEN_MAX: u32 = 1_000;
+const COMPATIBLE_LEN: u32 = 100;
+
+/// As [`call`], batch by batch, for somebody who names the topic where the messages failed.
+pub(super) async fn compatible(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::ReplayDlqRequest,
+) -> Result<proto::ReplayDlqResponse, Fault> {
+    let source = TopicName::parse(&request.topic)?;
+    let subscription = SubscriptionName::parse(&request.subscription)?;
+    let letters = match &request.dlq_topic {
+        Some(named) => TopicName::parse(named)?,
+        None => deps.catalog.view().letters_of(&source, Some(&subscription)),
+    };
+    let max = match request.max_messages {
+        0 => COMPATIBLE_LEN,
+        asked => asked.min(COMPATIBLE_LEN_MAX),
+    };
+    let mut batch = control::ReplayDeadLettersRequest {
+        name: source.to_string(),
+        dead_letter_topic: Some(letters.to_string()),
+        subscription: Some(subscription.to_string()),
+        from: Some(request.start_offset),
+        ..control::ReplayDeadLettersRequest::default()
+    };
+    let (mut replayed, mut last) = (0, 0);
+    loop {
+        batch.limit = max - replayed;
+        let answer = call(deps, caller.clone(), batch.clone()).await?;
+        for letter in &answer.letters {
+            if let Some(why) = &letter.error {
+                return Err(Fault::precondition(format!(
+                    "{replayed} dead letters of `{letters}` were replayed, the one at offset {} was \
+                     not: {why}",
+                    letter.offset
+                )));
+            }
+            (replayed, last) = (replayed + 1, letter.offset);
+        }
+        if answer.next >= answer.end {
+            break;
+        }
+        (batch.from, batch.end) = (Some(answer.next), Some(answer.end));
+        if replayed >= max {
+            call(deps, caller, control::ReplayDeadLettersRequest { close: true, ..batch })
+                .await?;
+            break;
+        }
+    }
+    Ok(proto::ReplayDlqResponse {
+        success: true,
+        source_dlq_topic: letters.to_string(),
+        target_topic: source.to_string(),
+        replayed_count: replayed,
+        last_replayed_offset: last,
+    })
+}
+
+/// What one call is to do.
+struct Plan {
+    caller: Caller,
+    letters: TopicName,
+    id: TopicId,
+    sync: WalSyncMode,
+    log: TopicLog,
+    /// Where they go instead of where they came from: a topic, or the partitions of one.
+    to: Option<Vec<TopicName>>,
+    /// Only those that failed in this topic, or in a partition of it.
+    origin: Option<TopicName>,
+    subscription: Option<SubscriptionName>,
+    filters: BTreeMap<String, String>,
+    limit: usize,
+    from: Option<Offset>,
+    end: Option<Offset>,
+    dry_run: bool,
+    again: bool,
+    close: bool,
+    /// One letter alone, and what its payload becomes.
+    only: Option<Only>,
+    /// It is to go nowhere.
+    discard: bool,
+}
+
+/// One letter that somebody chose.
+struct Only {
+    offset: Offset,
+    payload: Option<Bytes>,
+}
+
+impl Plan {
+    fn parse(
+        deps: &Arc<AdminDeps>,
+        caller: Caller,
+        request: control::ReplayDeadLettersRequest,
+    ) -> Result<Plan, Fault> {
+        let name = TopicName::parse(&request.name)?;
+        let given = request.dead_letter_topic.as_deref().map(TopicName::parse).transpose()?;
+        let subscription = request.subscription.as_deref();
+        let subscription = subscription.map(SubscriptionName::parse).transpose()?;
+        let view = deps.catalog.view();
+        let letters = match given {
+            Some(letters) => letters,
+            None => view.letters_of(&name, subscription.as_ref()),
+        };
+        caller.check(&deps.access, Permission::ManageTopic, &letters)?;
+        if !request.discard {
+            caller.check(&deps.access, Permission::ReadPayload, &letters)?;
+        }
+        let origin = (letters != name).then(|| name.base());
+        let Some(topic) = view.topic(&letters) else {
+            // Says that there is none, or else it is the name of several.
+            deps.catalog.partitions(&letters)?;
+            return Err(Fault::precondition(format!(
+                "topic `{letters}` has partitions; replay them one by one"
+            )));
+        };
+        let to = request.to.as_deref().map(TopicName::parse).transpose()?;
+        let to = to.map(|to| deps.catalog.partitions(&to)).transpose()?;
+        if to.as_ref().is_some_and(|to| to.contains(&letters)) {
+            return Err(Fault::invalid(format!(
+                "the dead letters of `{letters}` cannot be replayed to `{letters}`; name another \
+                 topic"
+            )));
+        }
+        if request.payload.is_some() && request.offset.is_none() {
+            return Err(Fault::invalid(
+                "a payload is for one dead letter; say which, by its offset",
+            ));
+        }
+        if request.discard && (request.offset.is_none() || request.payload.is_some()) {
+            return Err(Fault::invalid(
+                "one dead letter is discarded at a time, as it is; say which, by its offset",
+            ));
+        }
+        let payload = request.payload.map(Bytes::from);
+        let quota =
+            deps.access.quotas().publish_rate().filter(|_| caller.token().is_some() && !request.dry_run);
+        let batch_len_max = quota.map_or(BATCH_LEN_MAX, |rate| rate.min(BATCH_LEN_MAX));
+        Ok(Plan {
+            caller,
+            discard: request.discard,
+            only: request.offset.map(|offset| Only { offset: Offset(offset), payload }),
+            id: topic.id,
+            sync: topic.wal_sync_mode(),
+            log: deps.topics.log_of(&letters, topic)?,
+            letters,
+            to,
+            origin,
+            subscription,
+            filters: request.filters.into_iter().collect(),
+            limit: request.limit.clamp(1, batch_len_max) as usize,
+            from: request.from.map(Offset),
+            end: request.end.map(Offset),
+            dry_run: request.dry_run,
+            again: request.again,
+            close: request.close,
+        })
+    }
+
+    async fn run(self, deps: Arc<AdminDeps>) -> Result<control::ReplayDeadLettersResponse, Fault> {
+        let _claim = match self.dry_run {
+            true => None,
+            false => Some(Claim::take(&deps, &self.letters, self.id)?),
+        };
+        if self.close {
+            self.record(vec![(REPLAY_END, Step::Moved { cursor: Offset(0) })]).await?;
+            return Ok(control::ReplayDeadLettersResponse::default());
+        }
+        let mut batch = match &self.only {
+            Some(only) => self.take_only(&deps, only.offset).await?,
+            None => {
+                let (done, end) = self.begin().await?;
+                self.gather(&deps, &done, end).await?
+            }
+        };
+        if !self.dry_run {
+            self.take_quota(&deps, &batch.letters).await?;
+            self.publish(&deps, &mut batch.letters).await;
+            self.note(&deps, &batch).await?;
+        }
+        let letters = batch.letters.into_iter().map(|letter| letter.told).collect();
+        Ok(control::ReplayDeadLettersResponse { letters, ..batch.answer })
+    }
+
+    /// What was replayed before, and the end of this replay. Beginning again forgets it, once, so
+    /// that a replay which is cut short can go on like any other.
+    async fn begin(&self) -> Result<(Progress, End), Fault> {
+        let next = self.log.bounds().next;
+        let known = |id| self.log.subscription(id, Offset(0));
+        if let Some(end) = self.end {
+            let done = if self.again && self.dry_run { Progress::default() } else { known(REPLAY) };
+            return Ok((done, End { at: end.min(next), resumed: false }));
+        }
+        let open = known(REPLAY_END).cursor().min(next);
+        if open > Offset(0) && !self.again {
+            return Ok((known(REPLAY), End { at: open, resumed: true }));
+        }
+        if !self.dry_run {
+            let mut steps = vec![(REPLAY_END, Step::Moved { cursor: next })];
+            if self.again {
+                steps.push((REPLAY, Step::Moved { cursor: Offset(0) }));
+            }
+            self.record(steps).await?;
+        }
+        let done = if self.again { Progress::default() } else { known(REPLAY) };
+        Ok((done, End { at: next, resumed: false }))
+    }
+
+    /// The one letter that was chosen.
+    async fn take_only(&self, deps: &Arc<AdminDeps>, offset: Offset) -> Result<Batch, Fault> {
+        let one = ReadLimit { records_max: 1, bytes_max: READ.bytes_max };
+        let read = scan::read(&self.log, offset, one).await?;
+        let found = read.records.into_iter().find(|(at, _)| *at == offset);
+        let letter = found.and_then(|(at, stored)| Letter::read(self, deps, at, stored));
+        let letter = letter.ok_or_else(|| {
+            let Bounds { start, next } = self.log.bounds();
+            Fault::not_found(format!(
+                "topic `{}` has no such dead letter at offset {offset}; it has {start} up to {next}",
+                self.letters
+            ))
+        })?;
+        Ok(Batch { letters: vec![letter], ..Batch::default() })
+    }
+
+    /// Reads on until the batch is full or the end is reached.
+    async fn gather(
+        &self,
+        deps: &Arc<AdminDeps>,
+        done: &Progress,
+        End { at: end, resumed }: End,
+    ) -> Result<Batch, Fault> {
+        let bounds = self.log.bounds();
+        let first = self.from.unwrap_or_default().max(bounds.start);
+        let mut batch = Batch::default();
+        let (mut next, mut bytes) = (first, 0);
+        'full: while next < end && next.0 - first.0 < SCAN_LEN_MAX {
+            let read = scan::read(&self.log, next, READ).await?;
+            if read.records.is_empty() {
+                next = end;
+                break;
+            }
+            for (offset, stored) in read.records {
+                if offset >= end || batch.letters.len() >= self.limit {
+                    next = offset;
+                    break 'full;
+                }
+                if done.is_finished(offset) {
+                    batch.answer.replayed_before += 1;
+                    continue;
+                }
+                let len = stored.len();
+                match Letter::read(self, deps, offset, stored) {
+                    None => batch.answer.not_matching += 1,
+                    Some(_) if bytes + len > BATCH_BYTES_MAX && !batch.letters.is_empty() => {
+                        next = offset;
+                        break 'full;
+                    }
+                    Some(letter) => {
+                        bytes += len;
+                        batch.letters.push(letter);
+                    }
+                }
+            }
+            next = read.next;
+        }
+        batch.answer.next = next.min(end).0;
+        batch.answer.end = end.0;
+        batch.answer.resumed = resumed;
+        batch.answer.later = bounds.next.0.saturating_sub(end.0);
+        Ok(batch)
+    }
+
+    /// Whether this letter is wanted.
+    fn takes(&self, record: &Record) -> bool {
+        let from = record.attribute(header::ORIGINAL_SUBSCRIPTION);
+        let origin = || TopicName::parse(record.attribute(header::ORIGINAL_TOPIC)?).ok();
+        self.origin.as_ref().is_none_or(|wanted| origin().is_some_and(|of| of.base() == *wanted))
+            && self.subscription.as_ref().is_none_or(|wanted| from == Some(wanted.as_str()))
+            && self.filters.iter().all(|(key, value)| record.attribute(key) == Some(value.as_str()))
+    }
+
+    /// Where a letter goes.
+    fn target(
+        &self,
+        deps: &AdminDeps,
+        record: &Record,
+        offset: Offset,
+    ) -> Result<TopicName, Fault> {
+        let name = match &self.to {
+            Some(partitions) => {
+                // As clients do: the key says which partition, and without one they take turns.
+                let count = partitions.len();
+                let turn = usize::try_from(offset.0 % count as u64).unwrap_or(0);
+                let index = record.routing_key().map_or(turn, |key| partition_of(key, count));
+                partitions[index].clone()
+            }
+            None => {
+                let origin = record.attribute(header::ORIGINAL_TOPIC).ok_or_else(|| {
+                    Fault::precondition(format!(
+                        "it has no `{}`, so it is not known where it came from; name a topic with \
+                         --to",
+                        header::ORIGINAL_TOPIC
+                    ))
+                })?;
+                TopicName::parse(origin)?
+            }
+        };
+        self.caller.check(&deps.access, Permission::Produce, &name)?;
+        match deps.catalog.view().topic(&name).map(|topic| topic.delivery) {
+            Some(Delivery::Reliable) => Ok(name),
+            Some(Delivery::NonReliable) => Err(Fault::precondition(format!(
+                "topic `{name}` is NonReliable and might lose it; name a Reliable one with --to"
+            ))),
+            None => Err(Fault::not_found(format!(
+                "topic `{name}` does not exist; create it, or name another with --to"
+            ))),
+        }
+    }
+
+    /// Counts the batch against the caller's publish quota. A batch is at most one second's worth,
+    /// so the replay waits for the quota and is refused only if the caller overdraws it elsewhere.
+    async fn take_quota(&self, deps: &AdminDeps, letters: &[Letter]) -> Result<(), Fault> {
+        let count = letters.iter().filter(|letter| letter.publish.is_some()).count() as u64;
+        let Some(who) = self.caller.token().filter(|_| count > 0) else { return Ok(()) };
+        let wait_ms = deps.access.quotas().publish_wait_ms(&who.principal, deps.clock.now());
+        if (1..=QUOTA_WAIT_MS_MAX).contains(&wait_ms) {
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+        deps.access.quotas().publish(&who.principal, deps.clock.now(), count)
+    }
+
+    /// Publishes the batch in its order and waits for all of it.
+    async fn publish(&self, deps: &Arc<AdminDeps>, letters: &mut [Letter]) {
+        let (view, node) = (deps.catalog.view(), deps.catalog.node());
+        let mut targets = letters.iter().filter_map(|it| view.topic(&it.publish.as_ref()?.0));
+        // Calls to another broker overtake each other.
+        let at_once = if targets.all(|it| it.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
+        let mut outcomes = Vec::with_capacity(letters.len());
+        for together in letters.chunks(at_once) {
+            let publishes = together.iter().map(|letter| letter.publish(deps));
+            outcomes.extend(futures::future::join_all(publishes).await);
+        }
+        for (letter, outcome) in letters.iter_mut().zip(outcomes) {
+            if let Err(fault) = outcome {
+                letter.told.error = Some(fault.message);
+            }
+        }
+    }
+
+    /// Notes which letters were published, and that the end was reached.
+    async fn note(&self, deps: &Arc<AdminDeps>, batch: &Batch) -> Result<(), Fault> {
+        let published = batch.letters.iter().filter(|letter| letter.told.error.is_none());
+        let offsets = published.map(|letter| Offset(letter.told.offset));
+        let mut steps: Vec<(SubscriptionId, Step)> =
+            offsets.map(|first| (REPLAY, Step::Finished { first, end: first.next() })).collect();
+        // One letter alone ends no replay that was cut short.
+        if self.only.is_none() && batch.answer.next >= batch.answer.end {
+            steps.push((REPLAY_END, Step::Moved { cursor: Offset(0) }));
+        }
+        self.record(steps).await?;
+        // So that it counts again what waits to be replayed.
+        if let Ok(Some(letters)) = deps.topics.get_by_id(self.id).await {
+            letters.log_grew();
+        }
+        Ok(())
+    }
+
+    async fn record(&self, steps: Vec<(SubscriptionId, Step)>) -> Result<(), Fault> {
+        let (answer, recorded) = oneshot::channel();
+        let progress = |(subscription, step)| ProgressRecord { subscription, step };
+        self.log.record(steps.into_iter().map(progress).collect(), self.sync, move |result| {
+            let _ = answer.send(result);
+        });
+        let recorded = recorded.await.map_err(|_| Fault::retry("the log is closing; try again"))?;
+        recorded.map_err(|error| {
+            Fault::new(
+                error.kind(),
+                format!(
+                    "it cannot be noted what was replayed of `{}`, so it will be replayed once \
+                     more: {error}",
+                    self.letters
+                ),
+            )
+        })
+    }
+}
+
+/// Where a replay ends.
+#[derive(Clone, Copy)]
+struct End {
+    at: Offset,
+    /// It is that of a replay that was cut short.
+    resumed: bool,
+}
+
+/// What one call found to do.
+#[derive(Default)]
+struct Batch {
+    letters: Vec<Letter>,
+    answer: control::ReplayDeadLettersResponse,
+}
+
+/// A dead letter that is to be published again, and what is told of it.
+struct Letter {
+    told: control::ReplayedLetter,
+    /// The topic and the record to publish there; `None` when it cannot be.
+    publish: Option<(TopicName, Replayed)>,
+}
+
+impl Letter {
+    /// `None` when it is not wanted.
+    fn read(plan: &Plan, deps: &Arc<AdminDeps>, offset: Offset, stored: Bytes) -> Option<Letter> {
+        let mut told =
+            control::ReplayedLetter { offset: offset.0, ..control::ReplayedLetter::default() };
+        let record = match Record::parse(stored) {
+            Ok(record) => record,
+            Err(error) => {
+                told.error = Some(format!("it cannot be read: {error}"));
+                return Some(Letter { told, publish: None });
+            }
+        };
+        if !plan.takes(&record) {
+            return None;
+        }
+        let owned = |key| record.attribute(key).map(str::to_owned);
+        let mut replayed = Replayed::of(&record, &plan.letters, offset);
+        if let Some(payload) = plan.only.as_ref().and_then(|only| only.payload.clone()) {
+            replayed.message.payload = payload;
+            replayed.is_unchecked = true;
+        }
+        told.key = record.routing_key().map(str::to_owned);
+        told.subscription = owned(header::ORIGINAL_SUBSCRIPTION);
+        told.reason = owned(header::FAILURE_REASON);
+        told.replay_count = replayed.count;
+        if plan.discard {
+            return Some(Letter { told, publish: None });
+        }
+        match plan.target(deps, &record, offset) {
+            Ok(to) => {
+                let origin =
+                    owned(header::ORIGINAL_TOPIC).and_then(|name| TopicName::parse(&name).ok());
+                replayed.is_unchecked |= origin.is_none_or(|origin| origin.base() != to.base());
+                told.to = to.to_string();
+                Some(Letter { told, publish: Some((to, replayed)) })
+            }
+            Err(fault) => {
+                told.error = Some(fault.message);
+                Some(Letter { told, publish: None })
+            }
+        }
+    }
+
+    async fn publish(&self, deps: &Arc<AdminDeps>) -> Result<(), Fault> {
+        // One that cannot be published has said why.
+        let Some((to, replayed)) = &self.publish else { return Ok(()) };
+        let topic = deps.topics.known(to)?;
+        let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
+        let (producer, is_edited) = (Some(PRODUCER.to_owned()), replayed.is_unchecked);
+        let copies = Copies { topic: topic.0, records: vec![record], producer, is_edited };
+        deps.topics.publish_copies(copies).await
+    }
+}
+
+/// The message that a dead letter becomes.
+struct Replayed {
+    message: danube_wire::proto::danube::StreamMessage,
+    count: u32,
+    /// Whether its target has not accepted this payload before: it was edited, or goes to another topic.
+    is_unchecked: bool,
+}
+
+impl Replayed {
+    /// What it says of its origin stays, what it says of its failure goes, and everything that its
+    /// producer gave it is as it was.
+    fn of(record: &Record, letters: &TopicName, offset: Offset) -> Replayed {
+        let mut message = record.to_message(letters, "", offset, None);
+        let attributes = &mut message.attributes;
+        for gone in [header::POISON_POLICY, header::DELIVERY_ATTEMPT, header::FAILURE_REASON] {
+            attributes.remove(gone);
+        }
+        let before = attributes.get(header::REPLAY_COUNT).and_then(|count| count.parse().ok());
+        let count = before.unwrap_or(0_u32).saturating_add(1);
+        attributes.insert(header::REPLAY_COUNT.to_owned(), count.to_string());
+        attributes.insert(header::REPLAYED_FROM.to_owned(), letters.to_string());
+        attributes.insert(header::REPLAYED_FROM_DLQ.to_owned(), letters.to_string());
+        if let Some(subscription) = attributes.get(header::ORIGINAL_SUBSCRIPTION).cloned() {
+            attributes.insert(header::REPLAYED_SUBSCRIPTION.to_owned(), subscription);
+        }
+        Replayed { message, count, is_unchecked: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_wire::proto::danube::StreamMessage;
+
+    fn letter(attributes: &[(&str, &str)]) -> Record {
+        let attributes =
+            attributes.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        let message = StreamMessage {
+            payload: "p".into(),
+            publish_time: 7,
+            producer_name: "maker".into(),
+            attributes,
+            schema_id: Some(3),
+            schema_version: Some(2),
+            routing_key: Some("k".into()),
+            ..StreamMessage::default()
+        };
+        Record::parse(record::encode_trusted(ProducerId(1), &message)).expect("our own")
+    }
+
+    #[test]
+    fn a_replay_keeps_the_origin_counts_and_forgets_the_failure() {
+        let letters = TopicName::parse("/default/jobs-dlq").expect("well formed");
+        let first = letter(&[
+            ("colour", "blue"),
+            ("x-original-topic", "/default/jobs"),
+            ("x-original-topic-offset", "5"),
+            ("x-original-subscription", "workers"),
+            ("x-poison-policy", "dead_letter"),
+            ("x-delivery-attempt", "6"),
+            ("x-failure-reason", "broken"),
+        ]);
+        let replayed = Replayed::of(&first, &letters, Offset(0));
+        let attributes: Vec<(&str, &str)> =
+            replayed.message.attributes.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
+        assert_eq!(
+            attributes,
+            [
+                ("colour", "blue"),
+                ("x-danube-replayed-from-dlq", "/default/jobs-dlq"),
+                ("x-danube-replayed-subscription", "workers"),
+                ("x-original-subscription", "workers"),
+                ("x-original-topic", "/default/jobs"),
+                ("x-original-topic-offset", "5"),
+                ("x-replay-count", "1"),
+                ("x-replayed-from", "/default/jobs-dlq"),
+            ]
+        );
+        let kept = &replayed.message;
+        assert_eq!((kept.schema_id, kept.schema_version), (Some(3), Some(2)));
+        assert_eq!(kept.routing_key.as_deref(), Some("k"));
+        assert_eq!((kept.publish_time, kept.producer_name.as_str()), (7, "maker"));
+        let again = Replayed::of(&letter(&[("x-replay-count", "4")]), &letters, Offset(0));
+        assert_eq!(again.count, 5);
+    }
+}

@@ -1,0 +1,101 @@
+//! What the latest messages of a topic look like: those that are JSON, the schema that they have in
+//! common, and from when to when there are any.
+
+use super::peek_messages::latest;
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::scan;
+use danube_broker_registry::control::{documents, infer};
+use danube_core::{Fault, Offset, TopicName};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::proto::danube_admin as proto;
+use danube_wire::record::Record;
+use std::sync::Arc;
+
+/// Messages that are looked at unless somebody says otherwise, and at most.
+const SHOWN: u32 = 10;
+const INFERRED_FROM: u32 = 100;
+const MESSAGES_MAX: u32 = 500;
+
+pub(super) async fn json(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::SampleTopicJsonRequest,
+) -> Result<proto::SampleTopicJsonResponse, Fault> {
+    let name = TopicName::parse(&request.topic)?;
+    let messages = latest(deps, &name, count(&name, request.count, SHOWN)?).await?;
+    let json_samples = documents(&deps.schemas, &caller, messages).await?;
+    Ok(proto::SampleTopicJsonResponse { topic: request.topic, json_samples })
+}
+
+pub(super) async fn schema(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::InferTopicSchemaRequest,
+) -> Result<proto::InferTopicSchemaResponse, Fault> {
+    let name = TopicName::parse(&request.topic)?;
+    let count = count(&name, request.sample_size, INFERRED_FROM)?;
+    let messages = latest(deps, &name, count).await?;
+    let sampled = messages.messages.len();
+    let found = documents(&deps.schemas, &caller, messages).await?;
+    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    Ok(proto::InferTopicSchemaResponse {
+        topic: request.topic,
+        sampled_count: number(sampled),
+        valid_json_count: number(found.len()),
+        json_schema: infer(&deps.schemas, found).await?,
+    })
+}
+
+fn count(name: &TopicName, asked: u32, otherwise: u32) -> Result<u32, Fault> {
+    match asked {
+        0 => Ok(otherwise),
+        1..=MESSAGES_MAX => Ok(asked),
+        _ => Err(Fault::invalid(format!(
+            "cannot look at the latest `{asked}` messages of topic `{name}`; say 1 to {MESSAGES_MAX}"
+        ))),
+    }
+}
+
+pub(super) async fn time_range(
+    deps: &AdminDeps,
+    request: proto::TopicRequest,
+) -> Result<proto::TopicTimeRangeResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let view = deps.catalog.view();
+    let mut range = proto::TopicTimeRangeResponse { topic: request.name, ..Default::default() };
+    for partition in deps.catalog.partitions(&name)? {
+        let Some(topic) = view.topic(&partition) else { continue };
+        let log = deps.topics.log_of(&partition, topic)?;
+        let bounds = log.bounds();
+        let first = message(&partition, &log, bounds.start).await?;
+        let last = message(&partition, &log, Offset(bounds.next.0.saturating_sub(1))).await?;
+        // Between its bounds a log that was damaged or is new may have nothing.
+        let Some(((from, earliest), (to, latest))) = first.zip(last) else { continue };
+        let is_first = !range.has_messages;
+        let lower = |known: u64, found: u64| if is_first { found } else { known.min(found) };
+        range.min_offset = lower(range.min_offset, from);
+        range.max_offset = range.max_offset.max(to);
+        range.earliest_publish_time = lower(range.earliest_publish_time, earliest);
+        range.latest_publish_time = range.latest_publish_time.max(latest);
+        range.has_messages = true;
+    }
+    Ok(range)
+}
+
+/// The first message from `from` on: its offset, and when it was published.
+async fn message(
+    name: &TopicName,
+    log: &TopicLog,
+    from: Offset,
+) -> Result<Option<(u64, u64)>, Fault> {
+    let one = ReadLimit { records_max: 1, bytes_max: 1 };
+    let Some((offset, stored)) = scan::read(log, from, one).await?.records.into_iter().next()
+    else {
+        return Ok(None);
+    };
+    let record = Record::parse(stored).map_err(|error| {
+        Fault::internal(format!("cannot read offset {offset} of topic `{name}`: {error}"))
+    })?;
+    Ok(Some((offset.0, record.publish_time().0)))
+}

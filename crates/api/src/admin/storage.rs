@@ -1,0 +1,189 @@
+//! Where the log is stored beside this broker's disk, and what topics promise of that.
+//!
+//! Law: a store is tried before it is taken.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_node::storage::{Standing, place};
+use danube_catalog::change::{ConfigureStorage, ConfigureTopic};
+use danube_catalog::{Storage, StorageMode, TopicOverrides};
+use danube_core::intent::Persistence;
+use danube_core::{Delivery, Fault, TopicId, TopicName, text};
+use danube_tier::{Cost, probe};
+use danube_wire::proto::{control, danube_admin as proto};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a store may take to show that it can be trusted: some let those who create the same object wait for seconds.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(45);
+const LOCAL: &str = "local";
+
+pub(super) async fn configure(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::ConfigureClusterStorageRequest,
+) -> Result<proto::ConfigureClusterStorageResponse, Fault> {
+    let mode = match &*request.mode {
+        LOCAL => None,
+        "shared_fs" => Some(StorageMode::SharedFs),
+        "object_store" => Some(StorageMode::ObjectStore),
+        other => {
+            return Err(Fault::invalid(format!(
+                "`{}` is no storage mode; there are {LOCAL}, shared_fs and object_store",
+                other.escape_debug()
+            )));
+        }
+    };
+    let storage = mode.map(|mode| Storage {
+        mode,
+        backend: match mode {
+            StorageMode::SharedFs => "filesystem".to_owned(),
+            StorageMode::ObjectStore => request.backend,
+        },
+        root: request.root,
+        options: request.options.into_iter().collect(),
+    });
+    let message = match &storage {
+        None => "messages are kept on the broker's own disk".to_owned(),
+        Some(storage) => {
+            let place = try_out(storage).await?;
+            format!(
+                "the log is stored at {place} as well; danube ctl cluster storage status shows how far it has come"
+            )
+        }
+    };
+    check_moves(deps, storage.as_ref()).await?;
+    let change = ConfigureStorage { storage, force: request.force };
+    deps.access.commit_and_wait_as(change, &caller).await?;
+    let active_mode = mode.map_or(LOCAL, StorageMode::as_str).to_owned();
+    Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
+}
+
+/// Refuses another store while something is in the present one only. To be asked last: files may leave at any time.
+pub(super) async fn check_moves(deps: &AdminDeps, next: Option<&Storage>) -> Result<(), Fault> {
+    let view = deps.catalog.view();
+    let place = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
+    match view.storage() {
+        Some(now) if next.map(place) != Some(place(now)) => deps.storage_checks.check_no_offloaded_segments().await,
+        _ => Ok(()),
+    }
+}
+
+/// Whether the store does what a log needs; its place.
+pub(super) async fn try_out(storage: &Storage) -> Result<String, Fault> {
+    let invalid = |error: danube_tier::PlaceError| Fault::invalid(error.to_string());
+    storage.check()?;
+    let place = place(storage, danube_core::NodeId::ALONE).map_err(invalid)?;
+    place.check_text().map_err(invalid)?;
+    let closed = |error: danube_tier::PlaceError| storage.redact(&error.to_string());
+    let store = place.open().map_err(|error| Fault::precondition(closed(error)))?;
+    let report = tokio::time::timeout(PROBE_TIMEOUT, probe(&store)).await.map_err(|_| {
+        Fault::precondition(format!(
+            "the store at {place} did not show within {} s that it can be trusted with a log; is it reachable from \
+             the broker?",
+            PROBE_TIMEOUT.as_secs()
+        ))
+    })?;
+    match report.fault().map(|fault| storage.redact(&fault)) {
+        None => Ok(place.to_string()),
+        Some(fault) => Err(Fault::precondition(format!(
+            "the store at {place} cannot be trusted with a log: {fault}; danube tier doctor shows more"
+        ))),
+    }
+}
+
+pub(super) async fn configure_object_store(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::ConfigureObjectStoreRequest,
+) -> Result<proto::ConfigureObjectStoreResponse, Fault> {
+    let proto::ConfigureObjectStoreRequest { backend, root, options, force } = request;
+    let mode = "object_store".to_owned();
+    let whole = proto::ConfigureClusterStorageRequest { mode, backend, root, options, force };
+    let answer = configure(deps, caller, whole).await?;
+    Ok(proto::ConfigureObjectStoreResponse { success: answer.success, message: answer.message })
+}
+
+pub(super) async fn object_store(
+    deps: &AdminDeps,
+    _: proto::Empty,
+) -> Result<proto::GetObjectStoreConfigResponse, Fault> {
+    let view = deps.catalog.view();
+    let shipped = view.topics().filter(|(_, topic)| topic.persistence().needs_store()).count();
+    let cloud_tiered_topics = u32::try_from(shipped).unwrap_or(u32::MAX);
+    Ok(match view.storage() {
+        None => proto::GetObjectStoreConfigResponse::default(),
+        Some(storage) => proto::GetObjectStoreConfigResponse {
+            configured: true,
+            backend: storage.backend.clone(),
+            root: storage.root.clone(),
+            options: storage.shown_options().into_iter().collect(),
+            cloud_tiered_topics,
+        },
+    })
+}
+
+pub(super) async fn describe(
+    deps: &AdminDeps,
+    request: control::DescribeStorageRequest,
+) -> Result<control::DescribeStorageResponse, Fault> {
+    let view = deps.catalog.view();
+    let Standing { word, behind, shipped, requests, why } = deps.storage.standing();
+    let place = view.storage().and_then(|storage| place(storage, deps.catalog.node()).ok());
+    let topics = view.topics().filter(|(_, topic)| topic.persistence().needs_store()).count();
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let costs = deps.storage.costs();
+    let dearest = costs.iter().flat_map(|costs| costs.dearest(request.costs as usize));
+    let cost = |(id, cost): (TopicId, Cost)| {
+        let (name, _) = view.topic_by_id(id)?;
+        Some(control::StorageCost {
+            topic: name.to_string(),
+            writes: cost.writes,
+            bytes: cost.bytes,
+        })
+    };
+    Ok(control::DescribeStorageResponse {
+        costs: dearest.filter_map(cost).collect(),
+        write_buffer: view.write_buffer().map(|buffer| {
+            let danube_catalog::WriteBuffer { profile, endpoints, .. } = buffer.redacted();
+            control::WriteBuffer { profile, endpoints, why: deps.storage.buffer_failing() }
+        }),
+        measured_ms: costs.as_ref().map(|costs| ms(costs.age())),
+        mode: view.storage().map_or(LOCAL, |storage| storage.mode.as_str()).to_owned(),
+        place: place.map(|place| place.to_string()),
+        state: word.to_owned(),
+        behind_ms: behind.map(ms),
+        why: why
+            .map(|why| text::message(&view.storage().map_or(why.clone(), |it| it.redact(&why)))),
+        topics: topics as u64,
+        objects: shipped.objects,
+        bytes: requests.bytes_written,
+        writes: requests.writes,
+        reads: requests.reads,
+    })
+}
+
+pub(super) async fn topic_mode(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::UpdateTopicStorageModeRequest,
+) -> Result<proto::TopicResponse, Fault> {
+    let topic = TopicName::parse(&request.topic_name)?;
+    let view = deps.catalog.view();
+    let level = view.of_storage_mode(Persistence::of_storage_mode(&request.storage_mode)?);
+    let partitions = deps.catalog.partitions(&topic)?;
+    let known: Vec<_> = partitions.iter().filter_map(|name| view.topic(name)).collect();
+    if known.iter().all(|it| it.delivery == Delivery::NonReliable) && level == Persistence::Wal {
+        return Ok(proto::TopicResponse { success: true });
+    }
+    if known.iter().any(|it| it.persistence() > level) && !request.force {
+        return Err(Fault::precondition(format!(
+            "topic `{topic}` promises more than {}; with force it does no more",
+            request.storage_mode
+        )));
+    }
+    let set = TopicOverrides { persistence: Some(level), ..TopicOverrides::default() };
+    let change = ConfigureTopic { topic, set, clear: Vec::new() };
+    deps.access.commit_and_wait_as(change, &caller).await?;
+    Ok(proto::TopicResponse { success: true })
+}

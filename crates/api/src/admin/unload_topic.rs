@@ -1,0 +1,46 @@
+//! Let go of a topic: its clients are told to look it up again, and the next request loads it. The
+//! answer comes when everything that was asked of it before is written. In a cluster it goes to another
+//! broker, with its partitions and dead letters, if one takes topics.
+
+use danube_broker_cluster::drain;
+use crate::admin::deps::AdminDeps;
+use danube_broker_node::CALL_TIMEOUT;
+use danube_catalog::is_audit_topic;
+use danube_core::ownership::Drain;
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::danube_admin as proto;
+use std::sync::Arc;
+use tokio::time::timeout;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    request: proto::TopicRequest,
+) -> Result<proto::TopicResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let partitions = deps.catalog.partitions(&name)?;
+    let is_meant = |other: &TopicName| other.company() == name.company() && !is_audit_topic(other);
+    let plan = || drain::plan(&deps.catalog.view(), deps.catalog.node(), is_meant).ok();
+    if let Some(moves) = deps.catalog.in_cluster().then(plan).flatten()
+        && let Some(stays) =
+            drain::run(&deps.catalog, moves, drain::MOVES_MAX, CALL_TIMEOUT / 2).await.first()
+    {
+        return Err(Fault::precondition(format!(
+            "topic `{stays}` is not with another broker yet; danube ctl brokers moves shows whether it is on its way"
+        )));
+    }
+    for partition in partitions {
+        let id = deps.catalog.view().topic(&partition).map(|topic| topic.id);
+        if let Some(id) = id {
+            let drained = deps.topics.drain(id, Drain::Unload);
+            timeout(CALL_TIMEOUT, drained).await.map_err(|_| {
+                Fault::retry(format!(
+                    "topic `{partition}` is being unloaded, and the log has not answered its last \
+                     writes for {} s; it goes on by itself",
+                    CALL_TIMEOUT.as_secs()
+                ))
+            })?;
+        }
+    }
+    tracing::info!(topic = %name, "unloaded");
+    Ok(proto::TopicResponse { success: true })
+}

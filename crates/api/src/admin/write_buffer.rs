@@ -1,0 +1,73 @@
+//! Where what was published is until the shared store has it.
+//!
+//! Law: a server is tried before it is taken. What is not said stays as it is.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_node::storage::buffer;
+use danube_catalog::change::ConfigureWriteBuffer;
+use danube_catalog::{OnWaitTimeout, WriteBuffer};
+use danube_core::Fault;
+use danube_wire::proto::danube_admin as proto;
+use std::sync::Arc;
+
+pub(super) async fn configure(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::ConfigureWriteBufferRequest,
+) -> Result<proto::ConfigureWriteBufferResponse, Fault> {
+    let keeps = request.max_cached_closed_segments.is_some();
+    let wanted = match request.enabled {
+        true => Some(wanted(deps.catalog.view().write_buffer(), request)?),
+        false => None,
+    };
+    let (profile, message) = match &wanted {
+        None => (String::new(), "there is no write buffer".to_owned()),
+        Some(wanted) => {
+            try_out(wanted).await?;
+            let kept = match keeps {
+                true => "; it keeps what the shared store lacks, however many files that is",
+                false => "",
+            };
+            let message = format!(
+                "topics may have persistence wal_buffered now; {} replicas have each publish{kept}",
+                wanted.wait_replicas
+            );
+            (wanted.profile.clone(), message)
+        }
+    };
+    let enabled = wanted.is_some();
+    deps.access.commit_and_wait_as(ConfigureWriteBuffer { buffer: wanted }, &caller).await?;
+    Ok(proto::ConfigureWriteBufferResponse {
+        success: true,
+        message,
+        enabled,
+        effective_profile: profile,
+    })
+}
+
+/// Refuses servers that cannot be a write buffer.
+pub(super) async fn try_out(wanted: &WriteBuffer) -> Result<(), Fault> {
+    buffer(wanted).try_out().await.map_err(|error| Fault::precondition(error.to_string()))
+}
+
+/// What is asked for, on top of what there is or of a profile.
+fn wanted(
+    known: Option<&WriteBuffer>,
+    request: proto::ConfigureWriteBufferRequest,
+) -> Result<WriteBuffer, Fault> {
+    let endpoints = match request.endpoints {
+        none if none.is_empty() => known.map(|it| it.endpoints.clone()).unwrap_or_default(),
+        given => given,
+    };
+    let mut wanted = match (known, request.profile.as_deref()) {
+        (Some(known), None) => WriteBuffer { endpoints, ..known.clone() },
+        (_, profile) => WriteBuffer::of_profile(endpoints, profile)?,
+    };
+    wanted.wait_replicas = request.wait_replicas.unwrap_or(wanted.wait_replicas);
+    wanted.wait_timeout_ms = request.wait_timeout_ms.unwrap_or(wanted.wait_timeout_ms);
+    if let Some(word) = request.on_wait_timeout {
+        wanted.on_wait_timeout = OnWaitTimeout::parse(&word)?;
+    }
+    Ok(wanted)
+}

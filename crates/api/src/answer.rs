@@ -1,0 +1,163 @@
+//! How a call of any service is answered: one function per method, and one place where a refusal
+//! becomes a status and every answered call is counted.
+
+
+use danube_core::Fault;
+use danube_wire::status::{code_name, to_status};
+use tonic::{Response, Status};
+
+use danube_broker_access::AccessControl;
+use danube_broker_cluster::gateway::Gateway;
+use danube_broker_telemetry::metrics::Metrics;
+use std::sync::Arc;
+
+/// What every RPC passes through: routing to the topic's owner, access control, and the call counter.
+#[derive(Clone)]
+pub struct Dispatcher {
+pub gateway: Arc<Gateway>,
+pub access: Arc<AccessControl>,
+pub metrics: Arc<Metrics>,
+}
+
+/// Counts a call and turns its refusal into a status.
+pub(crate) fn answer<T>(
+    metrics: &Metrics,
+    service: &'static str,
+    method: &'static str,
+    result: Result<T, Fault>,
+) -> Result<Response<T>, Status> {
+    match result {
+        Ok(reply) => {
+            metrics.call(service, method, "ok");
+            Ok(Response::new(reply))
+        }
+        Err(fault) => {
+            tracing::debug!(service, method, %fault, kind = ?fault.kind, "refused");
+            let status = to_status(&fault);
+            metrics.call(service, method, code_name(status.code()));
+            Err(status)
+        }
+    }
+}
+
+/// One method of a tonic service: its name, the function that answers it, its messages. It is let in
+/// as the table of calls has it, or not compiled; and answered by whoever serves the topic that it is about. It is
+/// written as `async_trait` would expand it, since that cannot see into a macro.
+macro_rules! unary {
+    // The handler takes only the field `$part` of the service's dependencies.
+    ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
+        crate::answer::method!($method, $request => $reply, |this, request| {
+            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+                let _ = &admitted;
+                $call(&this.deps.$part, request.into_inner())
+            })
+        });
+    };
+    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
+        crate::answer::method!($method, $request => $reply, |this, request| {
+            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+                let _ = &admitted;
+                $call(&this.deps, request.into_inner())
+            })
+        });
+    };
+}
+pub(crate) use unary;
+
+/// As [`unary`], for a call whose caller matters: for a history, or for what the answer may say.
+macro_rules! attributed {
+    // The handler takes only the field `$part` of the service's dependencies.
+    ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
+        crate::answer::method!($method, $request => $reply, |this, request| {
+            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+                let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+                $call(&this.deps.$part, caller, request.into_inner())
+            })
+        });
+    };
+    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
+        crate::answer::method!($method, $request => $reply, |this, request| {
+            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+                let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+                $call(&this.deps, caller, request.into_inner())
+            })
+        });
+    };
+}
+pub(crate) use attributed;
+
+/// As [`attributed`], for a call about all topics: each broker answers for those that it serves, after the request is
+/// changed by the one function, and the other makes one answer of theirs.
+macro_rules! gathered {
+    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty, $widen:expr, $merge:expr) => {
+        crate::answer::method!($method, $request => $reply, |this, request| Box::pin(async move {
+            const ACCESS: danube_catalog::access::Access =
+                danube_catalog::access::of_method($service, stringify!($method));
+            let here = |request: tonic::Request<$request>| -> danube_broker_cluster::gateway::Answer<'_, $reply> {
+                crate::answer::admitted!(this, $service, $method, request, |admitted| {
+                    let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+                    $call(&this.deps, caller, request.into_inner())
+                })
+            };
+            let how = (&ACCESS, $widen, $merge);
+            danube_broker_cluster::gateway::gather(&this.dispatcher.gateway, how, request, here).await
+        }));
+    };
+}
+pub(crate) use gathered;
+
+/// The method itself, of the service that is `This` where it stands. Its body is a function of its own: the compiler proves
+/// for each set of bounds anew that everything in a broker may go to another thread, and this one has none.
+macro_rules! method {
+    ($method:ident, $request:ty => $reply:ty, |$this:ident, $given:ident| $body:expr) => {
+        fn $method<'a, 'b>(
+            &'a self,
+            given: tonic::Request<$request>,
+        ) -> danube_broker_cluster::gateway::Answer<'b, $reply>
+        where
+            'a: 'b,
+            Self: 'b,
+        {
+            fn answer(
+                $this: &This,
+                $given: tonic::Request<$request>,
+            ) -> danube_broker_cluster::gateway::Answer<'_, $reply> {
+                $body
+            }
+            answer(self, given)
+        }
+    };
+}
+pub(crate) use method;
+
+/// Has a call answered by whoever serves its topic.
+macro_rules! routed {
+    ($this:ident, $service:literal, $method:ident, $given:ident, |$admitted:ident, $request:ident| $call:expr) => {{
+        const ACCESS: danube_catalog::access::Access =
+            danube_catalog::access::of_method($service, stringify!($method));
+        danube_broker_cluster::gateway::serve(&$this.dispatcher.gateway, &ACCESS, $given, move |$request| {
+            crate::answer::admitted!($this, $service, $method, $request, |$admitted| $call)
+        })
+    }};
+}
+pub(crate) use routed;
+
+/// Lets a call in, and has it answered here.
+macro_rules! admitted {
+    ($this:ident, $service:literal, $method:ident, $request:ident, |$admitted:ident| $call:expr) => {
+        Box::pin(async move {
+            const ACCESS: danube_catalog::access::Access =
+                danube_catalog::access::of_method($service, stringify!($method));
+            let question = danube_broker_access::guard::Question::of(&$this.dispatcher.access, &$request);
+            let result = match danube_broker_access::guard::admit(&$this.dispatcher.access, &ACCESS, question).await {
+                Ok($admitted) => {
+                    let call = $call;
+                    danube_broker_access::guard::noted(&$this.dispatcher.access, $admitted, call).await
+                }
+                Err(fault) => Err(fault),
+            };
+            crate::answer::answer(&$this.dispatcher.metrics, $service, stringify!($method), result)
+        })
+    };
+}
+pub(crate) use admitted;

@@ -1,0 +1,63 @@
+//! HTTP for probes and Prometheus: `/healthz`, `/readyz`, `/metrics`.
+//!
+//! Alive means that the process answers; ready means that it serves clients and can write its log. Probes have
+//! no token; Prometheus can have one, and names of topics are not for everybody.
+//!
+//! Law: nothing here changes anything that is kept, and nothing here waits for a topic or a disk.
+
+
+
+use crate::status::BrokerStatus;
+use danube_broker_access::AccessControl;
+use danube_broker_access::doors::METRICS;
+use danube_broker_access::guard::{Question, admit};
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use danube_catalog::access;
+use danube_core::FaultKind;
+use std::sync::Arc;
+
+/// Content type of what `/metrics` answers.
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+#[derive(Clone)]
+struct HttpDeps { status: Arc<BrokerStatus>, access: Arc<AccessControl> }
+
+/// Returns the routes `/healthz`, `/readyz` and `/metrics`.
+pub fn router(status: Arc<BrokerStatus>, access: Arc<AccessControl>) -> Router {
+    Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(ready))
+        .route(METRICS, get(metrics))
+        .with_state(HttpDeps { status, access })
+}
+
+
+async fn ready(State(deps): State<HttpDeps>) -> impl IntoResponse {
+    match deps.status.why_not_ready() {
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        None => (StatusCode::OK, "ready\n".to_owned()),
+    }
+}
+
+async fn metrics(State(deps): State<HttpDeps>, request: Request) -> Response {
+    if !deps.access.security().open_metrics {
+        let (request, _) = request.into_parts();
+        let question = Question::of_page(&deps.access, &request);
+        if let Err(fault) = admit(&deps.access, &access::METRICS, question).await {
+            let status = match fault.kind {
+                FaultKind::Unauthenticated => StatusCode::UNAUTHORIZED,
+                FaultKind::Denied => StatusCode::FORBIDDEN,
+                _ => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            let ask = [(header::WWW_AUTHENTICATE, "Bearer")];
+            return (status, ask, format!("{}\n", fault.message)).into_response();
+        }
+    }
+    // Asked so that a disk that works again is found out.
+    deps.status.log_failing();
+    ([(header::CONTENT_TYPE, OPEN_METRICS)], deps.status.scrape()).into_response()
+}

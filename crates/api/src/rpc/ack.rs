@@ -1,0 +1,22 @@
+//! `ConsumerService/Ack`: a message is done.
+//!
+//! The answer comes once the ack is as durable as a publish of the topic. An ack for a message
+//! that is settled already, or is not known, is fine and changes nothing.
+
+use super::Settled;
+use crate::rpc::deps::RpcDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::topic::Verdict;
+use danube_core::Fault;
+use danube_wire::proto::danube as proto;
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<RpcDeps>,
+    caller: Caller,
+    request: proto::AckRequest,
+) -> Result<proto::AckResponse, Fault> {
+    let settled = Settled::parse(request.msg_id, &request.subscription_name)?;
+    settled.claim(deps, &caller, Verdict::Ack).await?;
+    Ok(proto::AckResponse { request_id: request.request_id })
+}

@@ -1,0 +1,57 @@
+//! `ProducerService/CreateProducer`: attach a producer, creating the topic for its first one.
+//!
+//! The stored delivery strategy wins over the one asked for: clients ask for `NonReliable` when
+//! nobody told them otherwise, and must still be able to publish to a durable topic. A schema
+//! reference is checked before anything is made, and its subject becomes the topic's where the topic
+//! has none.
+
+use super::spread;
+use crate::rpc::deps::RpcDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_registry as schema;
+use danube_broker_topics::topic::AccessMode;
+use danube_core::{Fault, TopicName};
+use danube_wire::convert;
+use danube_wire::proto::danube as proto;
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<RpcDeps>,
+    caller: Caller,
+    request: proto::ProducerRequest,
+) -> Result<proto::ProducerResponse, Fault> {
+    let topic = TopicName::parse(&request.topic_name)?;
+    let name = super::producer_name(&request.producer_name)?;
+    // Before the topic is made, so that a refused producer leaves nothing behind.
+    let choice = match &request.schema_ref {
+        Some(wish) => Some(schema::choose(
+            &deps.schemas,
+            caller.token(),
+            &topic,
+            &wish.subject,
+            wish.version_ref.into(),
+        )?),
+        None => None,
+    };
+    let delivery = convert::delivery(request.dispatch_strategy)?;
+    let mode = match request.producer_access_mode() {
+        proto::ProducerAccessMode::Shared => AccessMode::Shared,
+        proto::ProducerAccessMode::Exclusive => AccessMode::Exclusive,
+    };
+    let attached = spread::attach(&deps.catalog.view(), &topic, mode == AccessMode::Exclusive)?;
+    let handle = deps.topics.get_or_create(&attached, delivery).await?;
+    let stored = handle.identity().delivery;
+    if stored != delivery {
+        tracing::info!(%topic, producer = %name, asked = delivery.as_str(), stored = stored.as_str(), "the topic's stored delivery holds");
+    }
+    if let Some(choice) = choice {
+        schema::adopt(&deps.schemas, &topic, &name, &choice).await?;
+    }
+    let id = handle.create_producer(name.clone(), mode).await?;
+    caller.peer.iter().for_each(|peer| peer.publishes_as(id));
+    Ok(proto::ProducerResponse {
+        request_id: request.request_id,
+        producer_id: id.0,
+        producer_name: name.to_string(),
+    })
+}

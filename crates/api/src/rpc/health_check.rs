@@ -1,0 +1,47 @@
+//! `HealthCheck/HealthCheck`: may a producer or consumer stay as it is?
+//!
+//! "Close" is said once, to those whose topic was deleted or unloaded; it makes a client look up
+//! and attach again. After that an id that nobody knows is "not found", which ends the check.
+
+use crate::rpc::deps::RpcDeps;
+use danube_broker_access::guard::Caller;
+use danube_core::{ConsumerId, Fault, ProducerId, TopicId};
+use danube_wire::proto::danube as proto;
+use danube_wire::proto::danube::health_check_request::ClientType;
+use danube_wire::proto::danube::health_check_response::ClientStatus;
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<RpcDeps>,
+    caller: Caller,
+    request: proto::HealthCheckRequest,
+) -> Result<proto::HealthCheckResponse, Fault> {
+    let client = ClientType::try_from(request.client)
+        .map_err(|_| Fault::invalid(format!("client type `{}` is not known", request.client)))?;
+    if deps.topics.take_closing(request.id) {
+        return Ok(proto::HealthCheckResponse { status: ClientStatus::Close.into() });
+    }
+    match client {
+        ClientType::Consumer => {
+            let consumer = ConsumerId(request.id);
+            topic(deps, consumer.topic(), request.id).await?.consumer_health(consumer).await?;
+        }
+        ClientType::Producer => {
+            let producer = ProducerId(request.id);
+            topic(deps, producer.topic(), request.id).await?.producer_health(producer).await?;
+            // It may have come back over another connection.
+            caller.peer.iter().for_each(|peer| peer.publishes_as(producer));
+        }
+    }
+    Ok(proto::HealthCheckResponse { status: ClientStatus::Ok.into() })
+}
+
+async fn topic(
+    deps: &Arc<RpcDeps>,
+    topic: Option<TopicId>,
+    id: u64,
+) -> Result<danube_broker_topics::topic::TopicHandle, Fault> {
+    let unknown = || Fault::not_found(format!("no topic here has a producer or consumer {id}"));
+    let topic = topic.ok_or_else(unknown)?;
+    deps.topics.get_by_id(topic).await?.ok_or_else(unknown)
+}

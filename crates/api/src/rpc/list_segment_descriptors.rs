@@ -1,0 +1,19 @@
+//! `StorageService/ListSegmentDescriptors`: what of a topic lies in shared storage.
+//!
+//! In standalone mode nothing is exported, so the list of a known topic is truly empty.
+
+use crate::rpc::deps::RpcDeps;
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::danube as proto;
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<RpcDeps>,
+    request: proto::ListSegmentDescriptorsRequest,
+) -> Result<proto::ListSegmentDescriptorsResponse, Fault> {
+    let topic = TopicName::parse(&request.topic)?;
+    match deps.catalog.view().topic(&topic) {
+        Some(_) => Ok(proto::ListSegmentDescriptorsResponse { segments: Vec::new() }),
+        None => Err(Fault::not_found(format!("topic `{topic}` not found"))),
+    }
+}

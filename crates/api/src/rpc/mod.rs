@@ -1,0 +1,153 @@
+//! The compatible wire: one file per call, and here the services that tie them to tonic.
+//!
+//! A call's file translates: names are parsed, the topic is asked, the answer is put into the
+//! message that the official clients expect. What it leaves to others: every decision.
+//!
+//! Law: a refusal is a [`Fault`] until this file turns it into a status, in one place, and every
+//! answered call is counted.
+
+mod ack;
+mod cancel_task_tree;
+mod deps;
+mod create_producer;
+mod extend_visibility;
+mod health_check;
+mod list_segment_descriptors;
+mod nack;
+mod receive_messages;
+mod report_progress;
+mod send_message;
+mod spread;
+mod subscribe;
+mod topic_lookup;
+mod topic_partitions;
+
+pub use deps::RpcDeps;
+use crate::answer::Dispatcher;
+use crate::answer::{admitted, attributed, method, unary};
+use danube_broker_cluster::gateway::relay::{Messages, relay};
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::topic::{Claim, Verdict};
+use danube_core::name::{ConsumerName, ProducerName};
+use danube_core::{Fault, Offset, SubscriptionName, TopicName};
+use danube_wire::peer::{not_here, was_handed_on};
+use danube_wire::proto::danube as proto;
+use danube_wire::proto::danube::consumer_service_server::ConsumerService;
+use danube_wire::proto::danube::discovery_server::Discovery;
+use danube_wire::proto::danube::health_check_server::HealthCheck;
+use danube_wire::proto::danube::producer_service_server::ProducerService;
+use danube_wire::proto::danube::storage_service_server::StorageService;
+use std::sync::Arc;
+use tonic::Response;
+
+/// All services of the package `danube`.
+#[derive(Clone)]
+pub struct Rpc {
+    dispatcher: Dispatcher,
+deps: Arc<RpcDeps>,
+}
+
+impl Rpc {
+    pub fn new(dispatcher: Dispatcher, deps: Arc<RpcDeps>) -> Rpc {
+        Rpc { dispatcher, deps }
+    }
+}
+
+/// Whose methods these are, for the macros.
+type This = Rpc;
+
+impl ProducerService for Rpc {
+    attributed!("ProducerService", create_producer, create_producer::call, proto::ProducerRequest => proto::ProducerResponse);
+    unary!("ProducerService", send_message, send_message::call, proto::StreamMessage => proto::MessageResponse);
+}
+
+impl ConsumerService for Rpc {
+    type ReceiveMessagesStream = Messages;
+
+    unary!("ConsumerService", subscribe, subscribe::call, proto::ConsumerRequest => proto::ConsumerResponse);
+    method!(receive_messages, proto::ReceiveRequest => Messages, |this, request| Box::pin(async move {
+        if let Some(messages) = relay(&this.dispatcher.gateway, &request) {
+            return Ok(Response::new(messages));
+        }
+        let was_handed_on = was_handed_on(request.metadata());
+        let opened = admitted!(this, "ConsumerService", receive_messages, request, |admitted| {
+            let caller = Caller::of(&request, admitted.who.clone());
+            receive_messages::call(&this.deps, caller, request.into_inner())
+        });
+        opened.await.map(|stream| stream.map(Messages::Here)).map_err(|mut status| {
+            // Whoever handed it on waits until it is back.
+            if was_handed_on && this.deps.stopping.is_cancelled() {
+                not_here(status.metadata_mut());
+            }
+            status
+        })
+    }));
+    attributed!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
+    attributed!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
+    attributed!("ConsumerService", extend_visibility, extend_visibility::call, proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse);
+    attributed!("ConsumerService", report_progress, report_progress::call, proto::ReportProgressRequest => proto::ReportProgressResponse);
+    unary!("ConsumerService", cancel_task_tree, cancel_task_tree::call, proto::CancelTaskTreeRequest => proto::CancelTaskTreeResponse);
+}
+
+impl Discovery for Rpc {
+    method!(topic_lookup, proto::TopicLookupRequest => proto::TopicLookupResponse, |this, request| {
+        let answer = admitted!(this, "Discovery", topic_lookup, request, |admitted| {
+            let caller = Caller::of(&request, admitted.who.clone());
+            topic_lookup::call(&this.deps, caller, request.into_inner())
+        });
+        Box::pin(async move { Ok(topic_lookup::with_brokers(&this.deps, answer.await?)) })
+    });
+    unary!("Discovery", topic_partitions, topic_partitions::call, proto::TopicLookupRequest => proto::TopicPartitionsResponse);
+}
+
+impl HealthCheck for Rpc {
+    attributed!("HealthCheck", health_check, health_check::call, proto::HealthCheckRequest => proto::HealthCheckResponse);
+}
+
+impl StorageService for Rpc {
+    unary!(
+        "StorageService",
+        list_segment_descriptors,
+        list_segment_descriptors::call,
+        proto::ListSegmentDescriptorsRequest => proto::ListSegmentDescriptorsResponse
+    );
+}
+
+/// What an ack, a nack or an extension is about.
+struct Settled {
+    topic: TopicName,
+    subscription: SubscriptionName,
+    offset: Offset,
+}
+
+impl Settled {
+    /// Tells the topic; answers how long the caller holds the message from now on, in milliseconds, if it has got more time.
+    async fn claim(
+        self,
+        deps: &RpcDeps,
+        caller: &Caller,
+        verdict: Verdict,
+    ) -> Result<Option<u64>, Fault> {
+        let claim = Claim { connection: caller.connection, ..Claim::of(self.offset, verdict) };
+        let handle = deps.topics.get(&self.topic).await?;
+        let outcomes = handle.settle(self.subscription, vec![claim]).await?;
+        Ok(outcomes.first().and_then(|outcome| outcome.held_ms))
+    }
+
+    fn parse(id: Option<proto::MsgId>, subscription: &str) -> Result<Settled, Fault> {
+        let id = id.ok_or_else(|| Fault::invalid("msg_id is missing; send it as received"))?;
+        Ok(Settled {
+            topic: TopicName::parse(&id.topic_name)?,
+            subscription: SubscriptionName::parse(subscription)?,
+            offset: Offset(id.topic_offset),
+        })
+    }
+}
+
+fn producer_name(text: &str) -> Result<ProducerName, Fault> {
+    ProducerName::parse(text)
+}
+
+fn consumer_name(text: &str) -> Result<ConsumerName, Fault> {
+    ConsumerName::parse(text)
+}

@@ -1,0 +1,22 @@
+//! `ConsumerService/Nack`: a message could not be handled and shall come again, or be poison.
+
+use super::Settled;
+use crate::rpc::deps::RpcDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::topic::Verdict;
+use danube_core::Fault;
+use danube_wire::limit::cut_reason;
+use danube_wire::proto::danube as proto;
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<RpcDeps>,
+    caller: Caller,
+    request: proto::NackRequest,
+) -> Result<proto::NackResponse, Fault> {
+    let settled = Settled::parse(request.msg_id, &request.subscription_name)?;
+    let reason = request.reason.map(|reason| cut_reason(&reason).to_owned());
+    let verdict = Verdict::Nack { delay_ms: request.delay_ms, reason };
+    settled.claim(deps, &caller, verdict).await?;
+    Ok(proto::NackResponse { request_id: request.request_id })
+}

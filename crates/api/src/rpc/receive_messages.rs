@@ -1,0 +1,57 @@
+//! `ConsumerService/ReceiveMessages`: open a consumer's stream.
+//!
+//! The headers go out at once, before any message exists, because one client holds a lock until
+//! it sees them. An id that no topic knows is answered after a pause, before any headers, with
+//! "unavailable": that is the one answer on which every official client subscribes again instead
+//! of giving up or spinning.
+
+use crate::rpc::deps::RpcDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_access::peer::Role;
+use danube_broker_topics::topic::{ConsumerStream, OpenedStream, Wire};
+use danube_catalog::access::Permission;
+use danube_core::{ConsumerId, Fault, FaultKind};
+use danube_wire::proto::danube as proto;
+use futures::FutureExt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Pause before an unknown id is refused, so that a client that asks in a loop does not spin.
+const UNKNOWN_ID_PAUSE: Duration = Duration::from_millis(500);
+
+pub(super) async fn call(
+    deps: &Arc<RpcDeps>,
+    caller: Caller,
+    request: proto::ReceiveRequest,
+) -> Result<ConsumerStream, Fault> {
+    let consumer = ConsumerId(request.consumer_id);
+    match open(deps, caller, consumer).await {
+        Err(fault) if matches!(fault.kind, FaultKind::NotFound | FaultKind::Retry) => {
+            tokio::time::sleep(UNKNOWN_ID_PAUSE).await;
+            Err(Fault::retry(format!("{}; subscribe again", fault.message)))
+        }
+        other => other,
+    }
+}
+
+async fn open(
+    deps: &Arc<RpcDeps>,
+    caller: Caller,
+    consumer: ConsumerId,
+) -> Result<ConsumerStream, Fault> {
+    let unknown = || Fault::not_found(format!("no topic here has a consumer {consumer}"));
+    let topic = consumer.topic().ok_or_else(unknown)?;
+    let handle = deps.topics.get_by_id(topic).await?.ok_or_else(unknown)?;
+    let (peer, wire, pass) =
+        (caller.peer.clone(), Wire::Compatible(caller.connection), caller.pass());
+    pass.allow(&deps.access, Permission::Consume, &handle.identity().name)?;
+    let OpenedStream { reader, subscription, envelope, .. } = handle.open(consumer, wire).await?;
+    let role = Arc::new(Role::Consumer { topic, subscription, id: Some(consumer) });
+    if let Some(peer) = peer {
+        let server: Weak<Role> = Arc::downgrade(&role);
+        peer.served_by(server);
+    }
+    let deps = Arc::clone(deps);
+    let ended = pass.is_checked().then(|| async move { pass.ended(&deps.access).await }.boxed());
+    Ok(ConsumerStream::new(reader, envelope, role, ended))
+}

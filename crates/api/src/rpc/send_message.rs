@@ -1,0 +1,81 @@
+//! `ProducerService/SendMessage`: publish one message.
+//!
+//! A producer id that the topic does not know belongs to a producer from before a restart; the
+//! message itself says who that was, so it is attached again and nobody notices. The answer
+//! echoes the request id, which is what the clients return to their callers.
+
+use super::spread;
+use crate::rpc::deps::RpcDeps;
+use danube_broker_registry::Tagged;
+use danube_broker_topics::topic::TopicHandle;
+use danube_broker_topics::look_again;
+use danube_broker_telemetry::traces::Parent;
+use danube_catalog::settings::Limit;
+use danube_core::name::ProducerName;
+use danube_core::{Fault, Offset, ProducerId, TopicName};
+use danube_wire::limit::check_message_len;
+use danube_wire::proto::danube as proto;
+use danube_wire::record;
+use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<RpcDeps>,
+    request: proto::StreamMessage,
+) -> Result<proto::MessageResponse, Fault> {
+    let id = request
+        .msg_id
+        .as_ref()
+        .ok_or_else(|| Fault::invalid("msg_id is missing; fill in producer_id and topic_name"))?;
+    let producer = ProducerId(id.producer_id);
+    let topic = TopicName::parse(&id.topic_name)?;
+    let name = super::producer_name(&request.producer_name)?;
+    let request_id = request.request_id;
+    let turn = (request.routing_key.as_deref(), request_id);
+    let (topic, producer) = spread::route(&deps.catalog.view(), &topic, (producer, &name), turn);
+    let handle = deps.topics.get(&topic).await.map_err(look_again)?;
+    let parent = parent(deps, &request);
+    let arrived = deps.clock.elapsed();
+    let published = publish(deps, &handle, &topic, (producer, name), request).await;
+    if let Some(parent) = parent {
+        let took = deps.clock.elapsed().saturating_sub(arrived);
+        let result = published.as_ref().copied().map_err(|fault| fault.kind);
+        deps.traces.published(&handle.identity().name, &parent, took, result);
+    }
+    published.inspect_err(|fault| handle.metrics().refused(fault.kind, 1))?;
+    Ok(proto::MessageResponse { request_id })
+}
+
+/// The recorded trace that a message belongs to.
+fn parent(deps: &RpcDeps, request: &proto::StreamMessage) -> Option<Parent> {
+    if !deps.traces.is_on() {
+        return None;
+    }
+    let attribute = |name| request.attributes.get(name).map(String::as_str);
+    Parent::read(attribute(TRACEPARENT)?, attribute(TRACESTATE))
+}
+
+async fn publish(
+    deps: &Arc<RpcDeps>,
+    handle: &TopicHandle,
+    topic: &TopicName,
+    (producer, name): (ProducerId, ProducerName),
+    request: proto::StreamMessage,
+) -> Result<Offset, Fault> {
+    check_message_len(topic, &request, handle.limit(Limit::MaxMessageSize))?;
+    if producer.topic() != Some(handle.identity().id) {
+        return Err(Fault::retry(format!(
+            "producer {producer} belongs to an earlier topic of the name `{topic}`; \
+             create the producer again"
+        )));
+    }
+    let tagged = Tagged {
+        schema_id: request.schema_id,
+        schema_version: request.schema_version,
+        payload: &request.payload,
+    };
+    handle.check_schema(tagged)?;
+    handle.admit_task(request.attributes.iter().map(|(name, value)| (&**name, &**value)))?;
+    let record = record::encode(producer, &request);
+    handle.publish(producer, name, &[record]).await
+}

@@ -1,0 +1,24 @@
+//! The service `danube.stream.v1.Schemas`, from which native clients fetch schemas.
+
+use crate::answer::{Dispatcher, unary};
+use danube_broker_registry::native::get;
+use danube_wire::proto::stream as proto;
+use danube_wire::proto::stream::schemas_server::Schemas;
+use std::sync::Arc;
+
+/// The service.
+#[derive(Clone)]
+pub struct NativeSchemas {
+    dispatcher: Dispatcher,
+deps: Arc<danube_broker_registry::Schemas>,
+}
+impl NativeSchemas {
+    pub fn new(dispatcher: Dispatcher, deps: Arc<danube_broker_registry::Schemas>) -> NativeSchemas {
+        NativeSchemas { dispatcher, deps }
+    }
+}
+/// Whose methods these are, for the macros.
+type This = NativeSchemas;
+impl Schemas for NativeSchemas {
+    unary!("Schemas", get_schema, get, proto::GetSchemaRequest => proto::GetSchemaResponse);
+}

@@ -1,0 +1,103 @@
+//! The state of the broker as a whole: its readiness and its broker-wide metrics.
+
+use danube_broker_telemetry::metrics::{Figures, HISTORY_PAUSE, Process, Selector, Told};
+use danube_core::WallMs;
+use danube_core::position::Rfc3339;
+use danube_store::Failing;
+use danube_broker_node::CatalogClient;
+use danube_broker_node::Availability;
+use danube_broker_topics::Topics;
+use danube_broker_access::connections::Connections;
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::metrics::Metrics;
+use danube_store::Store;
+use tokio_util::sync::CancellationToken;
+use std::sync::Arc;
+use danube_keys::TlsServer;
+
+/// Collects readiness and broker-wide metrics from the parts of the broker.
+pub struct BrokerStatus {
+pub catalog: CatalogClient,
+pub store: Arc<Store>,
+pub topics: Arc<Topics>,
+pub availability: Arc<Availability>,
+pub connections: Arc<Connections>,
+pub metrics: Arc<Metrics>,
+pub tls: Option<TlsServer>,
+pub clock: Clock,
+pub stopping: CancellationToken,
+}
+
+impl BrokerStatus {
+    /// Has the metrics keep their last hour, for as long as there is a broker.
+    pub fn start_keeping_figures(self: &Arc<Self>) {
+        self.metrics.keep(self.figures(), self.clock.elapsed(), Clock::wall());
+        let status = Arc::downgrade(self);
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(HISTORY_PAUSE).await;
+                let Some(status) = status.upgrade() else { return };
+                // With many topics loaded this takes a while, in which nobody is to wait.
+                let keep = move || {
+                    status.metrics.keep(status.figures(), status.clock.elapsed(), Clock::wall());
+                };
+                if let Err(error) = tokio::task::spawn_blocking(keep).await {
+                    tracing::error!(%error, "no figures are kept any more");
+                    return;
+                }
+            }
+        });
+    }
+
+    /// Why nothing can be written to the log, if that is so. Each question also has somebody try
+    /// whether it is over.
+    pub(crate) fn log_failing(self: &Arc<Self>) -> Option<String> {
+        let Failing { since, why } = self.store.failing()?;
+        let status = Arc::clone(self);
+        // Nobody waits for it: the disk may take for ever.
+        drop(tokio::task::spawn_blocking(move || status.store.probe()));
+        Some(format!("nothing can be written since {}: {why}", Rfc3339(since)))
+    }
+
+    /// How the broker as a whole stands.
+    fn figures(&self) -> Figures {
+        let tls = self.tls.as_ref();
+        let days = |expires: WallMs| (expires.0 as f64 - Clock::wall().0 as f64) / 86_400_000.0;
+        Figures {
+            node: self.catalog.node(),
+            topics_owned: self.catalog.view().topics_owned(self.catalog.node()),
+            topics_loaded: self.topics.len() as u64,
+            store: self.store.stats(),
+            meta: self.catalog.meta().stats(),
+            process: Process::read(),
+            log_failing: self.store.failing().is_some().into(),
+            connections: self.connections.counts(),
+            handshakes_failed: self.connections.failures(),
+            certificate_days: tls.map(|tls| days(tls.shown().expires_at())),
+            certificates_refused: tls.map_or(0, TlsServer::refused),
+            ..Figures::default()
+        }
+    }
+
+    /// Everything counted, as OpenMetrics text.
+    pub(crate) fn scrape(&self) -> String {
+        self.metrics.render(self.figures(), self.clock.elapsed(), Clock::wall())
+    }
+
+    /// The series that `selectors` name, as they stand at `now` and as they were since `since`.
+    pub(crate) fn history(&self, selectors: &[Selector], now: WallMs, since: WallMs) -> Vec<Told> {
+        self.metrics.tell((self.figures(), self.clock.elapsed(), now), selectors, since)
+    }
+
+/// Returns why the broker is not ready, or `None` if it is.
+pub(crate) fn why_not_ready(self: &Arc<Self>) -> Option<String> {
+    if self.stopping.is_cancelled() {
+        return Some("stopping".to_owned());
+    }
+    let cut_off = || self.availability.why_presumed_dead().map(str::to_owned);
+    // Alone it serves what there is; in a cluster it would send calls to owners of the past.
+    let stale =
+        || self.catalog.meta().failure().filter(|_| self.catalog.in_cluster()).map(|it| it.message.clone());
+    self.log_failing().or_else(stale).or_else(cut_off)
+}
+}

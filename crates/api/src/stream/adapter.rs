@@ -1,0 +1,104 @@
+//! `Stream/Publish` and `Stream/Consume`, as adapters over sessions.
+//!
+//! An adapter only translates: authorization, quotas, sequences and delivery are the session's. Clients of
+//! these RPCs do not ask a lookup to redirect them, so for a topic of another broker the adapter opens a
+//! session there.
+
+pub(super) mod consume;
+pub(super) mod publish;
+
+use super::refusal::Refused;
+use super::session::{self, Incoming};
+use danube_broker_cluster::gateway::relay::session::ClientCall;
+use crate::stream::deps::SessionDeps;
+use danube_broker_access::guard::Pass;
+use danube_wire::proto::stream::Refusal;
+use danube_wire::stream::{BrokerFrame, ClientFrame};
+use futures::StreamExt;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tonic::codegen::BoxStream;
+use tonic::codegen::http::request::Parts;
+use tonic::metadata::MetadataMap;
+
+/// Messages in each channel of an adapter. One, so that flow control passes through.
+const CHANNEL_LEN: usize = 1;
+
+/// Sends responses to the client.
+type Responses<T> = mpsc::Sender<Result<T, Status>>;
+
+/// An adapter's end of a session. Dropping `frames` ends the session once its frames are answered; dropping
+/// `replies` ends it at once.
+struct Session {
+    frames: mpsc::Sender<ClientFrame>,
+    replies: BoxStream<BrokerFrame>,
+}
+
+/// An admitted call of `Publish` or `Consume`.
+struct Call {
+    deps: Arc<SessionDeps>,
+    client: ClientCall,
+}
+
+impl Call {
+    /// Returns the call with its session at this broker. That session ends with a status when the broker
+    /// stops or the client's rights change.
+    fn start(deps: &Arc<SessionDeps>, pass: Pass, request: &Parts) -> (Call, Session) {
+        let (frames, incoming) = mpsc::channel(CHANNEL_LEN);
+        let (incoming, peer) = (Incoming::Adapter(incoming), request.extensions.get());
+        let replies = Box::pin(session::serve(Arc::clone(deps), pass, peer, incoming));
+        let metadata = MetadataMap::from_headers(request.headers.clone());
+        let client = ClientCall { metadata, extensions: request.extensions.clone() };
+        (Call { deps: Arc::clone(deps), client }, Session { frames, replies })
+    }
+
+    /// Opens a session at the broker at `url`. It ends with `UNAVAILABLE` if it breaks or this broker stops.
+    async fn open_remote(&self, url: &str) -> Result<Session, Refused> {
+        let (frames, outgoing) = mpsc::channel(CHANNEL_LEN);
+        let opened = self.client.open_session(&self.deps.gateway, url, ReceiverStream::new(outgoing));
+        let replies = opened.await.map_err(|why| {
+            let reason =
+                format!("cannot forward to the topic's broker at `{url}`: {why}; try again");
+            Refused::new(Refusal::Retry, reason)
+        })?;
+        let state = (replies, url.to_owned(), self.deps.stopping.clone());
+        let replies = futures::stream::unfold(state, |(mut replies, url, stopping)| async move {
+            let reply = match stopping.run_until_cancelled(replies.next()).await {
+                Some(reply) => reply?.map_err(|status| {
+                    let why = status.message();
+                    Status::unavailable(format!("forwarding to the broker at `{url}` ended: {why}"))
+                }),
+                None => Err(Status::unavailable(session::STOPPING)),
+            };
+            Some((reply, (replies, url, stopping)))
+        });
+        Ok(Session { frames, replies: Box::pin(replies) })
+    }
+}
+
+/// Runs an adapter until it returns or its client goes away, and returns its responses.
+fn spawn<T, F>(adapter: impl FnOnce(Responses<T>) -> F) -> BoxStream<T>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<(), Status>> + Send + 'static,
+{
+    let (responses, receiver) = mpsc::channel(CHANNEL_LEN);
+    let running = adapter(responses.clone());
+    tokio::spawn(async move {
+        let ended = tokio::select! {
+            ended = running => ended,
+            () = responses.closed() => Ok(()),
+        };
+        if let Err(status) = ended {
+            send(&responses, Err(status)).await;
+        }
+    });
+    Box::pin(ReceiverStream::new(receiver))
+}
+
+/// Sends unless the receiver is gone. An adapter learns of that from the session's replies or from [`spawn`].
+async fn send<T>(channel: &mpsc::Sender<T>, message: T) {
+    let _ = channel.send(message).await;
+}

@@ -1,0 +1,273 @@
+//! `Stream/Consume`: a session with one consumer that joins one topic.
+
+use super::{Call, Responses, Session, send, spawn};
+use crate::stream::deps::SessionDeps;
+use danube_broker_access::guard::Pass;
+use crate::stream::refusal::Refused;
+use danube_catalog::access::Permission;
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::stream as proto;
+use danube_wire::stream::{BrokerFrame, ClientFrame, ConsumeResponse, Deliveries};
+use futures::StreamExt;
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+use tonic::codegen::BoxStream;
+use tonic::codegen::http::request::Parts;
+use tonic::{Code, Status, Streaming};
+
+/// The number of the one consumer in its session.
+const CONSUMER: u32 = 1;
+/// Settlements that may wait for their response; the stream is not read further meanwhile.
+const SETTLEMENTS_MAX: usize = 256;
+
+/// Why a stream ends, other than by `close`.
+enum End {
+    /// The last response has `ended`.
+    Refused(Refused),
+    /// The client broke the stream or the contract.
+    Status(Status),
+}
+
+impl End {
+    fn breach(what: &str) -> End {
+        End::Status(Status::invalid_argument(what))
+    }
+
+    /// Translates the end of a session that this adapter did not ask for.
+    fn of_session(status: Option<Status>) -> End {
+        match status.unwrap_or_else(|| Status::unavailable("the session ended; subscribe again")) {
+            status if status.code() == Code::Unavailable => {
+                End::Refused(Refused::new(proto::Refusal::Moved, status.message()))
+            }
+            status => End::Status(status),
+        }
+    }
+}
+
+impl From<Fault> for End {
+    fn from(fault: Fault) -> End {
+        End::Refused(fault.into())
+    }
+}
+
+/// Serves an admitted call.
+pub(in crate::stream) fn serve(
+    deps: &Arc<SessionDeps>,
+    pass: Pass,
+    request: &Parts,
+    requests: Streaming<proto::ConsumeRequest>,
+) -> BoxStream<ConsumeResponse> {
+    let (call, local) = Call::start(deps, pass, request);
+    spawn(|responses| async move {
+        match run(call, local, requests, &responses).await {
+            Ok(()) => Ok(()),
+            Err(End::Status(status)) => Err(status),
+            Err(End::Refused(Refused { refusal, reason, retry_after_ms })) => {
+                let ended = Some(proto::Ended { why: refusal.into(), reason, retry_after_ms });
+                respond(&responses, proto::ConsumeResponse { ended, ..Default::default() }).await;
+                Ok(())
+            }
+        }
+    })
+}
+
+async fn run(
+    call: Call,
+    mut session: Session,
+    mut requests: Streaming<proto::ConsumeRequest>,
+    responses: &Responses<ConsumeResponse>,
+) -> Result<(), End> {
+    let mut first = tokio::select! {
+        first = requests.message() => first.map_err(End::Status)?.unwrap_or_default(),
+        ended = session.replies.next() => return Err(End::of_session(ended.and_then(Result::err))),
+    };
+    let subscribe = first.subscribe.take();
+    let subscribe = subscribe
+        .ok_or_else(|| End::breach("the first request of a Consume stream has `subscribe`"))?;
+    // A session would take a pattern as well.
+    TopicName::parse(&subscribe.topic)?;
+    if let Some(url) =
+        call.client.remote_owner(&call.deps.gateway, &subscribe.topic, Permission::Consume)
+    {
+        session = call.open_remote(&url).await.map_err(End::Refused)?;
+    }
+    let Session { frames, replies } = session;
+    send(&frames, opening(subscribe)).await;
+    let (queue_tx, queue_rx) = oneshot::channel();
+    let (ids_tx, ids_rx) = mpsc::channel(SETTLEMENTS_MAX);
+    tokio::select! {
+        Err(end) = forward_requests(first, requests, queue_rx, &frames, ids_tx) => Err(end),
+        ended = forward_replies(replies, queue_tx, Reorder::new(ids_rx), responses) => ended,
+    }
+}
+
+/// Returns the frame that opens the consumer and joins its topic.
+fn opening(subscribe: proto::Subscribe) -> ClientFrame {
+    // Without a start, a session may begin a topic's first subscription at earlier messages.
+    let latest = proto::Position { at: Some(proto::position::At::Latest(true)) };
+    let open = proto::OpenConsumer {
+        consumer: CONSUMER,
+        subscription: subscribe.subscription,
+        consumer_name: subscribe.consumer_name,
+        r#type: subscribe.r#type,
+        key_filters: subscribe.key_filters,
+        start: Some(subscribe.start.filter(|start| start.at.is_some()).unwrap_or(latest)),
+        ..Default::default()
+    };
+    let rest = proto::ClientFrame {
+        open_consumers: vec![open],
+        joins: vec![proto::Join { consumer: CONSUMER, topics: vec![subscribe.topic] }],
+        credits: credits(subscribe.credit),
+        ..Default::default()
+    };
+    ClientFrame { rest, ..Default::default() }
+}
+
+fn credits(credit: Option<proto::Credit>) -> Vec<proto::Credit> {
+    credit.map(|credit| proto::Credit { consumer: CONSUMER, ..credit }).into_iter().collect()
+}
+
+/// Translates requests, from when the consumer has joined until one has `close`. Settlements are numbered
+/// from 1, so that the session answers each; the client's own ids go to `ids`.
+async fn forward_requests(
+    mut request: proto::ConsumeRequest,
+    mut requests: Streaming<proto::ConsumeRequest>,
+    queue: oneshot::Receiver<u32>,
+    frames: &mpsc::Sender<ClientFrame>,
+    ids: mpsc::Sender<u64>,
+) -> Result<(), End> {
+    let Ok(queue) = queue.await else { return Ok(()) };
+    let mut last_id = 0;
+    loop {
+        let proto::ConsumeRequest { subscribe, credit, id, acks, nacks, extensions, close } =
+            request;
+        if subscribe.is_some() {
+            return Err(End::breach("only the first request of a stream has `subscribe`"));
+        }
+        let mut rest = proto::ClientFrame { credits: credits(credit), ..Default::default() };
+        if id > 0 || !acks.is_empty() || !nacks.is_empty() || !extensions.is_empty() {
+            send(&ids, id).await;
+            last_id += 1;
+            let id = last_id;
+            rest.settles.push(proto::Settle {
+                queue,
+                id,
+                acks,
+                nacks,
+                extensions,
+                ..Default::default()
+            });
+        }
+        rest.close_consumers.extend(close.then_some(proto::CloseConsumer { consumer: CONSUMER }));
+        send(frames, ClientFrame { rest, ..Default::default() }).await;
+        if close {
+            return Ok(());
+        }
+        match requests.message().await.map_err(End::Status)? {
+            Some(next) => request = next,
+            None => {
+                // Ending the session would drop what it has not read yet, and an ack is worth waiting for.
+                drop(ids.reserve_many(SETTLEMENTS_MAX).await);
+                return Err(End::Status(Status::cancelled("the stream ended without `close`")));
+            }
+        }
+    }
+}
+
+/// Translates the session's replies until the consumer is closed or has left its topic.
+async fn forward_replies(
+    mut replies: BoxStream<BrokerFrame>,
+    queue: oneshot::Sender<u32>,
+    mut reorder: Reorder,
+    responses: &Responses<ConsumeResponse>,
+) -> Result<(), End> {
+    let mut queue = Some(queue);
+    loop {
+        let BrokerFrame { deliveries, mut rest } = match replies.next().await {
+            Some(Ok(frame)) => frame,
+            ended => return Err(End::of_session(ended.and_then(Result::err))),
+        };
+        if let Some(joined) = rest.joined.pop() {
+            queue.take().map(|queue| queue.send(joined.queue));
+            let proto::Joined { consumer_id, cursor, .. } = joined;
+            let subscribed = Some(proto::Subscribed { consumer_id, cursor });
+            respond(responses, proto::ConsumeResponse { subscribed, ..Default::default() }).await;
+        }
+        for Deliveries { epoch, lease_ms, messages, .. } in deliveries {
+            let rest = proto::ConsumeResponse { epoch, lease_ms, ..Default::default() };
+            send(responses, Ok(ConsumeResponse { deliveries: messages, rest })).await;
+        }
+        let settled = reorder.release(rest.settled);
+        if !settled.is_empty() {
+            respond(responses, proto::ConsumeResponse { settled, ..Default::default() }).await;
+        }
+        if let Some(left) = rest.left.pop() {
+            let (refusal, retry_after_ms) = (left.why(), left.retry_after_ms);
+            return Err(End::Refused(Refused { refusal, reason: left.reason, retry_after_ms }));
+        }
+        if !rest.consumers_closed.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+async fn respond(responses: &Responses<ConsumeResponse>, rest: proto::ConsumeResponse) {
+    send(responses, Ok(ConsumeResponse { deliveries: Vec::new(), rest })).await;
+}
+
+/// Puts settlement responses into request order. A session answers in any order, but a response of `Consume`
+/// says that all requests up to its id are done.
+struct Reorder {
+    /// The client's ids of the unanswered settlements, in order.
+    ids: mpsc::Receiver<u64>,
+    /// The session's id of the last settlement that was released.
+    released: u64,
+    /// Responses that wait for an earlier one, by the session's id.
+    early: HashMap<u64, proto::Settled>,
+}
+
+impl Reorder {
+    fn new(ids: mpsc::Receiver<u64>) -> Reorder {
+        Reorder { ids, released: 0, early: HashMap::new() }
+    }
+
+    /// Takes responses of the session and returns those that the client gets now.
+    fn release(&mut self, settled: Vec<proto::Settled>) -> Vec<proto::Settled> {
+        // Id 0 reports deliveries that were revoked, and answers no request.
+        let (mut ready, answers): (Vec<_>, Vec<_>) =
+            settled.into_iter().partition(|one| one.id == 0);
+        self.early.extend(answers.into_iter().map(|answer| (answer.id, answer)));
+        while let Some(answer) = self.early.remove(&(self.released + 1)) {
+            self.released += 1;
+            let id = self.ids.try_recv().unwrap_or_default();
+            let proto::Settled { stale, extended, failure, .. } = &answer;
+            if id > 0 || !stale.is_empty() || !extended.is_empty() || !failure.is_empty() {
+                ready.push(proto::Settled { id, ..answer });
+            }
+        }
+        ready
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_waits_for_those_of_earlier_requests() {
+        let (ids, receiver) = mpsc::channel(4);
+        [10, 0, 0, 30].into_iter().for_each(|id| ids.try_send(id).expect("capacity"));
+        let mut reorder = Reorder::new(receiver);
+        let mut release = |id: u64, failure: &str| {
+            let settled = proto::Settled { id, failure: failure.into(), ..Default::default() };
+            let ready = reorder.release(vec![settled]);
+            ready.into_iter().map(|one| format!("{} {}", one.id, one.failure)).collect::<Vec<_>>()
+        };
+        assert_eq!(release(4, ""), [""; 0]);
+        assert_eq!(release(3, "refused"), [""; 0]);
+        assert_eq!(release(0, "revoked"), ["0 revoked"]);
+        assert_eq!(release(1, ""), ["10 "]);
+        assert_eq!(release(2, ""), ["0 refused", "30 "]);
+    }
+}

@@ -1,0 +1,253 @@
+//! The consumers of a session: which topics they join, and what they say of messages.
+//!
+//! What this leaves to others: who gets what and what an ack means (the topics), and how deliveries share
+//! the connection ([`danube_core::turns`]).
+//!
+//! Law: an ack counts for the delivery that it names, and is answered once a restart would know of it.
+
+use super::outbox::{Outbox, SettleAnswer};
+use danube_broker_topics::Few;
+use danube_broker_telemetry::Clock;
+use crate::stream::deps::SessionDeps;
+use danube_broker_access::guard::Pass;
+use danube_broker_topics::scan;
+use danube_broker_topics::topic::{
+    Claim, ClientHandle, OpenedStream, Outcome, QueueReader, Stay, Subscribe, Verdict, Wire, park,
+    words,
+};
+use danube_broker_topics::{Rest, Topics};
+use danube_catalog::access::Permission;
+use danube_catalog::change::CreateSubscription;
+use danube_core::delivery::{AttemptId, Report};
+use danube_core::name::ConsumerName;
+use danube_core::prefetch::Lines;
+use danube_core::{
+    ConsumerId, Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId,
+    TopicName, TopicPattern,
+};
+use danube_wire::convert;
+use danube_wire::limit::cut_reason;
+use danube_wire::proto::stream as proto;
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::task::Waker;
+
+/// What a consumer wants of every topic that it joins.
+pub(super) struct Wish {
+    subscribe: Subscribe,
+    start: Option<Position>,
+    wire: Wire,
+}
+
+impl Wish {
+    /// # Errors
+    /// `Invalid`, with what is wrong.
+    pub(super) fn parse(request: proto::OpenConsumer) -> Result<Wish, Fault> {
+        let subscribe = Subscribe {
+            subscription: SubscriptionName::parse(&request.subscription)?,
+            kind: convert::stream_subscription_type(request.r#type)?,
+            consumer: ConsumerName::parse(&request.consumer_name)?,
+            key_filters: danube_broker_topics::key_filters(request.key_filters)?,
+            by_number: false,
+            pattern: None,
+        };
+        let start = convert::stream_position(request.start);
+        let wire = Wire::Native {
+            in_flight_max: NonZeroU32::new(request.in_flight_max),
+            concurrency: NonZeroU32::new(request.concurrency),
+        };
+        Ok(Wish { subscribe, start, wire })
+    }
+
+    pub(super) fn subscription(&self) -> SubscriptionName {
+        self.subscribe.subscription.clone()
+    }
+}
+
+/// A consumer's place at a topic.
+pub(super) struct Seat {
+    topics: Arc<Topics>,
+    topic: ClientHandle,
+    subscription: SubscriptionName,
+    pub(super) id: ConsumerId,
+    /// By which it was found; one that a consumer has named does not expire while that is there.
+    pattern: Option<TopicPattern>,
+}
+
+impl Seat {
+    /// Waits beside the topic, which is not loaded any more, until somebody needs it. Tells whether somebody
+    /// does already.
+    pub(super) fn rest(&self, consumer: Waker) -> (Rest, bool) {
+        self.topics.rest(self.topic.identity().id, consumer, self.pattern.is_none())
+    }
+
+    /// Asks for what a settlement touches.
+    pub(super) fn prefetch(&self) {
+        self.topic.lines_of_call().into_iter().for_each(Lines::prefetch);
+        Lines::of(self.subscription.as_str()).prefetch();
+    }
+
+    pub(super) fn topic(&self) -> (TopicId, Option<TopicPattern>) {
+        (self.topic.identity().id, self.pattern.clone())
+    }
+}
+
+/// A consumer that has joined a topic.
+pub(super) struct Joined {
+    pub(super) seat: Seat,
+    pub(super) reader: QueueReader,
+    /// Where the subscription stands.
+    pub(super) cursor: Offset,
+}
+
+/// Attaches a consumer to a topic. A new subscription begins where the consumer wants it, or at `start`.
+///
+/// # Errors
+/// Why it may not receive from there.
+pub(super) async fn join(
+    deps: &Arc<SessionDeps>,
+    pass: &Pass,
+    (topic, pattern): (&str, Option<TopicPattern>),
+    wish: &Result<Wish, Fault>,
+    start: Option<Position>,
+) -> Result<Joined, Fault> {
+    let Wish { subscribe, start: wanted, wire } = wish.as_ref().map_err(Fault::clone)?;
+    let name = TopicName::parse(topic)?;
+    pass.allow(&deps.access, Permission::Consume, &name)?;
+    if let Wire::Native { concurrency: Some(_), .. } = wire {
+        deps.catalog.check_tasks()?;
+    }
+    let view = deps.catalog.view();
+    let keeps = view.topic(&name).is_none_or(|topic| topic.delivery == Delivery::Reliable);
+    let is_elsewhere = view.topic(&name).is_some_and(|topic| topic.owner != deps.catalog.node());
+    if keeps && is_elsewhere && start == Some(Position::Earliest) {
+        // The client will join it there by name, and its owner cannot know that it is newer than the pattern.
+        let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
+        view.check_subscription_count(&name, &subscription, deps.catalog.defaults())?;
+        let create =
+            CreateSubscription { topic: name.clone(), subscription, kind, starts: BTreeMap::new() };
+        // Another consumer may have been first.
+        let _ = deps.catalog.commit(create).await;
+    }
+    let start = match start.or(*wanted) {
+        None => None,
+        Some(Position::Latest) if !keeps => None,
+        // Who wants all that a pattern names did not ask where to begin in a topic that keeps nothing.
+        Some(_) if !keeps && pattern.is_some() => None,
+        Some(start) => locate(deps, &name, start).await?,
+    };
+    let subscribe = Subscribe { pattern: pattern.clone(), ..subscribe.clone() };
+    let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
+    let (topic, id) = deps.topics.attach(&name, subscribe, start).await?;
+    let OpenedStream { reader, cursor, .. } = topic.open(id, *wire).await?;
+    let is_kept = topic.identity().delivery == Delivery::Reliable;
+    let stay = match kind {
+        SubscriptionType::Shared | SubscriptionType::KeyShared if is_kept => Stay::Listen,
+        _ => Stay::Place,
+    };
+    let topic = topic.for_client(stay);
+    let topics = Arc::clone(&deps.topics);
+    Ok(Joined { seat: Seat { topics, topic, subscription, id, pattern }, reader, cursor })
+}
+
+/// Where a new subscription begins that is to begin at `position`; `None` where there is no topic yet.
+async fn locate(
+    deps: &SessionDeps,
+    name: &TopicName,
+    position: Position,
+) -> Result<Option<Offset>, Fault> {
+    let view = deps.catalog.view();
+    // Without a topic there is nothing to begin with, and attaching says so.
+    let Some(topic) = view.topic(name) else { return Ok(None) };
+    let log = deps.topics.log_of(name, topic)?;
+    let bounds = log.bounds();
+    let wanted = scan::locate(&log, position).await?;
+    Ok(Some(wanted.clamp(bounds.start, bounds.next)))
+}
+
+/// Hands what a client says of messages to their topic.
+pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
+    let (queue, id) = (request.queue, request.id);
+    let Some((consumer, seat)) = outbox.seat(queue) else {
+        // It has left the topic, perhaps without knowing it yet.
+        let stale = claims(request, ConsumerId(0)).0.into_vec();
+        let has_left = !outbox.has(queue);
+        return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
+    };
+    let (ranges, claims) = claims(request, seat.id);
+    if claims.is_empty() {
+        return outbox.settled(proto::Settled { queue, id, ..Default::default() });
+    }
+    let answer = SettleAnswer::owed(outbox, consumer, queue, id);
+    let done = move |outcomes: Result<Few<Outcome>, Fault>| {
+        let mut settled = proto::Settled { queue, id, ..Default::default() };
+        match outcomes {
+            Ok(outcomes) => {
+                for (range, outcome) in ranges.into_iter().zip(outcomes) {
+                    add(&mut settled, range, outcome);
+                }
+            }
+            Err(fault) => settled.failure = fault.message,
+        }
+        answer.tell(settled);
+    };
+    let settled = seat.topic.settle_then(seat.subscription.clone(), claims, Box::new(done));
+    // Where the topic is gone the answer was dropped, which answers, too.
+    let _ = settled.await;
+}
+
+/// What a request claims, with the range of each claim.
+fn claims(request: proto::Settle, consumer: ConsumerId) -> (Few<proto::Range>, Vec<Claim>) {
+    let (mut ranges, mut claims) = (Few::new(), Vec::with_capacity(request.acks.len()));
+    let mut claim = |range: Option<proto::Range>, is_of_one: bool, verdict: Verdict| {
+        let Some(mut range) = range else { return };
+        if is_of_one {
+            range.count = 1;
+        }
+        let (first, number) = (Offset(range.first), range.attempt);
+        let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
+        let end = first.plus(range.count.into());
+        ranges.push(range);
+        claims.push(Claim { first, end, attempt, connection: None, verdict });
+    };
+    for it in request.reports {
+        let (checkpoint, status) = (it.checkpoint.map(Into::into), it.status.as_deref().map(words));
+        let report = Report { checkpoint, status, ..Report::default() };
+        claim(it.range, true, Verdict::Report(Box::new(report)));
+    }
+    for range in request.acks {
+        claim(Some(range), false, Verdict::Ack);
+    }
+    for nack in request.nacks {
+        let delay_ms = (nack.delay_ms > 0).then_some(nack.delay_ms);
+        let reason = Some(cut_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
+        claim(nack.range, false, Verdict::Nack { delay_ms, reason });
+    }
+    for proto::Extension { range, by_ms } in request.extensions {
+        claim(range, false, Verdict::Extend { by_ms });
+    }
+    for it in request.parks {
+        claim(it.range, true, park(&it.reason, it.timeout_ms, it.default_answer));
+    }
+    claim(request.holds_no_other.then(proto::Range::default), true, Verdict::Reclaim(consumer));
+    (ranges, claims)
+}
+
+/// Adds what became of the claim of `range`.
+fn add(settled: &mut proto::Settled, range: proto::Range, outcome: Outcome) {
+    for offset in outcome.stale {
+        match settled.stale.last_mut() {
+            Some(last)
+                if last.first + u64::from(last.count) == offset.0
+                    && (last.attempt, last.epoch) == (range.attempt, range.epoch) =>
+            {
+                last.count += 1;
+            }
+            _ => settled.stale.push(proto::Range { first: offset.0, count: 1, ..range }),
+        }
+    }
+    if let Some(by_ms) = outcome.held_ms {
+        settled.extended.push(proto::Extension { range: Some(range), by_ms });
+    }
+}

@@ -1,0 +1,424 @@
+//! The producers of a session: their batches on the way to the log.
+//!
+//! The messages of a batch are walked, what can never be stored is left out, and the rest goes to the topic
+//! as the log will keep it. What this leaves to others: the answers ([`outbox`](super::outbox)), sequences
+//! (the log), durability.
+//!
+//! Law: a batch that is not answered holds its memory, and no more is taken than can be answered.
+
+use super::outbox::{Outbox, PublishAnswer};
+use super::refusal::Refused;
+use crate::stream::deps::SessionDeps;
+use danube_broker_access::guard::Pass;
+use danube_broker_registry::{self as schema, Tagged, Wanted};
+use danube_broker_topics::topic::{
+    AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, Stay, TopicHandle,
+};
+use danube_broker_telemetry::traces::Parent;
+use danube_broker_topics::{FastMap, Few};
+use bytes::Bytes;
+use danube_catalog::access::Permission;
+use danube_catalog::settings::Limit;
+use danube_core::name::ProducerName;
+use danube_core::prefetch::{Footprint, Lines};
+use danube_core::sequence::{Origin, RUNS_MAX};
+use danube_core::{Delivery, Fault, TopicId, TopicName};
+use danube_store::{Appended, Appends, RecordBatchBuilder};
+use danube_wire::convert;
+use danube_wire::limit::{check_encoded_fields, too_long};
+use danube_wire::proto::stream as proto;
+use danube_wire::record::Record;
+use danube_wire::record::native::{self, Checked, Wrapping};
+use danube_wire::stream::{Batch, EncodedMessages};
+use futures::FutureExt;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+/// Messages of one batch. Bounds what the log adds to small messages, too.
+const MESSAGES_MAX: u32 = 16_384;
+/// Bytes of messages that a producer may have under way, as it is told.
+const WINDOW_BYTES: u64 = 16 << 20;
+/// Runs of sequences of one producer that were refused for good and are remembered, so that what
+/// follows them is known to follow.
+const SKIPPED_MAX: usize = RUNS_MAX;
+
+/// A producer that is open in a session.
+pub(super) struct Producer {
+    topic: ClientHandle,
+    name: ProducerName,
+    wrapping: Wrapping,
+    origin: Origin,
+    /// Batches that are not answered.
+    under_way: Arc<AtomicU32>,
+    skipped: Skipped,
+    /// What a batch touches on its way to the log, and what its answer does.
+    footprints: (Footprint, Footprint),
+}
+
+impl Producer {
+    pub(super) fn topic(&self) -> TopicId {
+        self.topic.identity().id
+    }
+}
+
+/// Sequences of a producer that were refused for good, in order.
+#[derive(Default)]
+struct Skipped(VecDeque<Range<u64>>);
+
+impl Skipped {
+    /// The sequence number that the message before `first` had, if that was not refused for good.
+    fn after(&self, first: u64) -> u64 {
+        let skipped = self.0.iter().rev().find(|skipped| skipped.end == first);
+        skipped.map_or(first, |skipped| skipped.start).saturating_sub(1)
+    }
+
+    fn add(&mut self, sequence: u64) {
+        match self.0.back_mut() {
+            Some(last) if last.end == sequence => last.end += 1,
+            Some(last) if last.contains(&sequence) => {}
+            _ => {
+                self.0.push_back(sequence..sequence.saturating_add(1));
+                if self.0.len() > SKIPPED_MAX {
+                    self.0.pop_front();
+                }
+            }
+        }
+    }
+}
+
+/// The open producers of a session.
+pub(super) struct Producers {
+    deps: Arc<SessionDeps>,
+    outbox: Arc<Outbox>,
+    open: FastMap<u32, Producer>,
+}
+
+impl Producers {
+    pub(super) fn new(deps: &Arc<SessionDeps>, outbox: &Arc<Outbox>) -> Producers {
+        let (deps, outbox) = (Arc::clone(deps), Arc::clone(outbox));
+        Producers { deps, outbox, open: FastMap::default() }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.open.len()
+    }
+
+    pub(super) fn add(&mut self, number: u32, producer: Producer) {
+        self.open.insert(number, producer);
+    }
+
+    /// Lets one go, after what it sent is answered.
+    pub(super) fn close(&mut self, number: u32) {
+        let known = self.open.remove(&number);
+        let under_way = known.map_or_else(Arc::default, |known| known.under_way);
+        self.outbox.close_producer(number, under_way);
+    }
+
+    /// Hands the batches of a frame to their topics; the log gets them as one group.
+    pub(super) async fn publish(&mut self, pass: &Pass, batches: Vec<Batch>) {
+        let producers = || batches.iter().filter_map(|batch| self.open.get(&batch.producer));
+        producers().for_each(|producer| Lines::of(producer).prefetch());
+        producers().for_each(|producer| producer.footprints.0.prefetch());
+        let mut appends = Appends::default();
+        for batch in batches {
+            self.publish_batch(pass, batch, &mut appends).await;
+        }
+    }
+
+    /// Hands a batch to its topic, without the messages that can never be stored.
+    async fn publish_batch(&mut self, pass: &Pass, batch: Batch, appends: &mut Appends) {
+        wait(appends, self.outbox.room()).await;
+        let Batch { producer: number, first_sequence, messages } = batch;
+        let count = messages.count();
+        let Some(producer) = self.open.get_mut(&number) else {
+            let reason = "this session has no such producer; open it first";
+            let refused = Refused::new(proto::Refusal::Moved, reason);
+            return self.outbox.refuse(number, first_sequence, count, refused);
+        };
+        let admitted = admit(producer, first_sequence, count)
+            .and_then(|()| pass.publish(&self.deps.access, count.into()).map_err(Refused::from));
+        if let Err(refused) = admitted {
+            return self.outbox.refuse(number, first_sequence, count, refused);
+        }
+        let (runs, refused) = lay_out(&self.deps, producer, first_sequence, &messages);
+        for (sequence, fault) in refused {
+            self.outbox.refuse(number, sequence, 1, fault.into());
+        }
+        for run in runs {
+            self.send(number, run, appends).await;
+        }
+    }
+
+    async fn send(&mut self, number: u32, run: Run, appends: &mut Appends) {
+        let Some(producer) = self.open.get(&number) else { return };
+        let Run { first_sequence, records, traced } = run;
+        let Some(batch) = records.build() else { return };
+        let memory = Arc::clone(&self.deps.publish_memory);
+        let bytes = u32::try_from(batch.byte_len()).unwrap_or(u32::MAX);
+        let permit = wait(appends, memory.acquire_many_owned(bytes)).await;
+        // After the wait: the topic's rate limit goes by it.
+        let arrived = self.deps.clock.elapsed();
+        let Ok(permit) = permit else { return };
+        let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
+        let of = (number, first_sequence, count);
+        let answer = PublishAnswer::owed(&self.outbox, &producer.under_way, of);
+        let topic = TopicHandle::clone(&producer.topic);
+        let traced = (!traced.is_empty()).then(|| {
+            let (deps, topic) = (Arc::clone(&self.deps), producer.topic.clone());
+            Box::new(Traced { deps, topic, messages: traced })
+        });
+        let publish = PublishBatch {
+            producer: producer.origin.producer,
+            batch,
+            arrived,
+            permit,
+            footprint: producer.footprints.1,
+            done: move |result: Result<Appended, BatchFault>| {
+                if let Err(fault) = &result {
+                    topic.metrics().refused(fault.kind(), count.into());
+                }
+                if let Some(traced) = traced {
+                    traced.end(arrived, &result);
+                }
+                answer.tell(result);
+            },
+        };
+        if let Err(unsent) = producer.topic.publish_batch(&producer.name, publish, appends).await {
+            let name = &producer.topic.identity().name;
+            let moved = format!("topic `{name}` was unloaded; open the producer again");
+            self.open.remove(&number);
+            (unsent.done)(Err(BatchFault::Moved(moved)));
+        }
+    }
+}
+
+/// Waits for `ready`. If that takes time, what was handed over before is on its way first: it may be what
+/// is waited for.
+async fn wait<T>(appends: &mut Appends, ready: impl Future<Output = T>) -> T {
+    let mut ready = pin!(ready);
+    if let Some(ready) = ready.as_mut().now_or_never() {
+        return ready;
+    }
+    appends.send();
+    ready.await
+}
+
+/// Messages of a batch that follow one another, ready for the log.
+struct Run {
+    first_sequence: u64,
+    records: RecordBatchBuilder,
+    /// Those that belong to a recorded trace, by their place in the run.
+    traced: Vec<(u64, Parent)>,
+}
+
+/// Messages of a run that want a span.
+struct Traced {
+    deps: Arc<SessionDeps>,
+    topic: TopicHandle,
+    messages: Vec<(u64, Parent)>,
+}
+
+impl Traced {
+    /// The run is answered.
+    fn end(self, arrived: Duration, result: &Result<Appended, BatchFault>) {
+        let took = self.deps.clock.elapsed().saturating_sub(arrived);
+        for (index, parent) in &self.messages {
+            let result = result.as_ref().map(|appended| appended.first.plus(*index));
+            let result = result.map_err(BatchFault::kind);
+            self.deps.traces.published(&self.topic.identity().name, parent, took, result);
+        }
+    }
+}
+
+/// The recorded trace that a message belongs to.
+fn parent(bytes: &Bytes, checked: &Checked) -> Option<Parent> {
+    let text = |range: &Range<usize>| std::str::from_utf8(&bytes[range.clone()]).ok();
+    let state = checked.tracestate.as_ref().and_then(text);
+    Parent::read(checked.traceparent.as_ref().and_then(text)?, state)
+}
+
+impl Run {
+    /// Of `producer`, from a sequence number on, for at most `left` messages and bytes of a batch.
+    fn new(producer: &Producer, first_sequence: u64, left: (usize, usize)) -> Run {
+        let (count, bytes) = left;
+        let bytes = bytes + count * producer.wrapping.record_len_max(0);
+        let after = producer.skipped.after(first_sequence);
+        let origin = Origin { after, first_sequence, ..producer.origin };
+        Run {
+            first_sequence,
+            records: RecordBatchBuilder::numbered(origin, count, bytes),
+            traced: Vec::new(),
+        }
+    }
+}
+
+/// Whether the producer may have this batch under way.
+fn admit(producer: &Producer, first_sequence: u64, count: u32) -> Result<(), Refused> {
+    let topic = &producer.topic.identity().name;
+    // The upper end leaves room to count up.
+    let is_number = (1..u64::MAX - u64::from(MESSAGES_MAX)).contains(&first_sequence);
+    if !is_number || count == 0 || count > MESSAGES_MAX {
+        let reason = format!(
+            "topic `{topic}`: a batch of {count} messages from sequence number {first_sequence} on; \
+             a batch has 1 to {MESSAGES_MAX} messages, and the first one ever has number 1"
+        );
+        return Err(Refused::new(proto::Refusal::Invalid, reason));
+    }
+    if producer.under_way.load(Ordering::Acquire) as usize >= RUNS_MAX {
+        let reason = format!(
+            "topic `{topic}`: more than {RUNS_MAX} batches of producer `{}` are under way; wait \
+             for answers",
+            producer.name
+        );
+        return Err(Refused::new(proto::Refusal::Overloaded, reason));
+    }
+    Ok(())
+}
+
+/// The messages of a batch as the log will keep them, and those that can never be stored.
+fn lay_out(
+    deps: &SessionDeps,
+    producer: &mut Producer,
+    first_sequence: u64,
+    messages: &EncodedMessages,
+) -> (Few<Run>, Vec<(u64, Fault)>) {
+    let topic = &producer.topic;
+    let (bytes, count) = (messages.bytes(), messages.count() as usize);
+    // What holds for all of them is asked once.
+    let rules = BatchRules {
+        deps,
+        handle: topic,
+        len_max: topic.limit(Limit::MaxMessageSize),
+        gate: topic.gate().as_it_is(),
+    };
+    let traces = deps.traces.is_on();
+    let (mut runs, mut refused): (Few<Run>, _) = (Few::new(), Vec::new());
+    let mut goes_on = false;
+    for (sequence, range) in (first_sequence..).zip(messages.ranges()) {
+        match rules.check(bytes, range.clone()) {
+            Ok(checked) => {
+                if !goes_on {
+                    runs.push(Run::new(producer, sequence, (count, bytes.len() - range.start)));
+                }
+                let run = runs.last_mut().expect("pushed when there was none");
+                if traces && let Some(parent) = parent(bytes, &checked) {
+                    run.traced.push((run.records.len() as u64, parent));
+                }
+                let wrapping = &producer.wrapping;
+                run.records.push(|out| wrapping.write(bytes, range, &checked, out));
+                goes_on = true;
+            }
+            Err(fault) => {
+                producer.skipped.add(sequence);
+                topic.metrics().refused(fault.kind, 1);
+                refused.push((sequence, fault));
+                goes_on = false;
+            }
+        }
+    }
+    (runs, refused)
+}
+
+/// What a message of a batch has to keep to.
+struct BatchRules<'a> {
+    deps: &'a SessionDeps,
+    handle: &'a TopicHandle,
+    len_max: u32,
+    gate: schema::Passage<'a>,
+}
+
+impl BatchRules<'_> {
+    /// Whether the message at `range` can be stored.
+    fn check(&self, bytes: &Bytes, range: Range<usize>) -> Result<Checked, Fault> {
+        let BatchRules { deps, handle, len_max, gate } = self;
+        let topic = &handle.identity().name;
+        if range.len() > *len_max as usize {
+            return Err(too_long(topic, range.len(), *len_max));
+        }
+        let checked = native::check(bytes, range.clone())
+            .map_err(|error| Fault::invalid(format!("topic `{topic}`: {error}; encode it anew")))?;
+        check_encoded_fields(topic, bytes, range.clone(), &checked)?;
+        let (schema_id, schema_version) = (checked.schema_id, checked.schema_version);
+        let payload = &bytes[checked.payload.clone()];
+        gate.check(&deps.schemas, Tagged { schema_id, schema_version, payload })?;
+        if checked.is_task
+            && let Ok(record) = Record::parse_body(bytes.slice(range))
+        {
+            handle.admit_task(record.entries())?;
+        }
+        Ok(checked)
+    }
+}
+
+fn wanted(version: Option<&proto::schema_reference::Version>) -> Wanted {
+    use proto::schema_reference::Version;
+    match version {
+        Some(Version::Pinned(version)) => Wanted::Pinned(*version),
+        Some(Version::AtLeast(version)) => Wanted::AtLeast(*version),
+        Some(Version::Latest(_)) | None => Wanted::Latest,
+    }
+}
+
+/// Attaches a producer; what to answer goes with it.
+///
+/// # Errors
+/// Why it may not publish.
+pub(super) async fn open(
+    deps: &Arc<SessionDeps>,
+    pass: &Pass,
+    request: &proto::OpenProducer,
+) -> Result<(Producer, proto::ProducerOpened), Fault> {
+    let topic = TopicName::parse(&request.topic)?;
+    pass.allow(&deps.access, Permission::Produce, &topic)?;
+    let name = ProducerName::parse(&request.producer_name)?;
+    // Before the topic is made, so that a refused producer leaves nothing behind.
+    let choice = match &request.schema {
+        Some(reference) => {
+            let wanted = wanted(reference.version.as_ref());
+            Some(schema::choose(&deps.schemas, pass.token(), &topic, &reference.subject, wanted)?)
+        }
+        None => None,
+    };
+    let delivery = convert::stream_delivery(request.delivery)?;
+    let mode = if request.exclusive { AccessMode::Exclusive } else { AccessMode::Shared };
+    let handle = deps.topics.get_or_create(&topic, delivery).await?;
+    if let Some(choice) = &choice {
+        schema::adopt(&deps.schemas, &topic, &name, choice).await?;
+    }
+    let OpenedProducer { id, opened } = handle.open_producer(name.clone(), mode).await?;
+    let answer = proto::ProducerOpened {
+        producer: request.producer,
+        producer_id: id.0,
+        last_sequence: opened.last_sequence,
+        window_batches: RUNS_MAX as u32,
+        window_bytes: WINDOW_BYTES,
+        message_bytes_max: handle.limit(Limit::MaxMessageSize).into(),
+        schema_id: choice.as_ref().map(|choice| choice.schema_id),
+        schema_version: choice.as_ref().map(|choice| choice.version),
+        is_volatile: handle.identity().delivery == Delivery::NonReliable,
+        warning: deps.catalog.view().warning(&topic),
+    };
+    // Where others may publish too, the client opens the producer again once the topic was unloaded.
+    let stay = match mode {
+        AccessMode::Exclusive => Stay::Place,
+        AccessMode::Shared => Stay::Publish,
+    };
+    let topic = handle.for_client(stay);
+    let (wrapping, under_way, lines) = (Wrapping::new(id, &name), Arc::default(), topic.lines());
+    let own = Lines::shared(&under_way);
+    let on_its_way = lines.0.into_iter().chain([own, wrapping.lines()]).collect();
+    let producer = Producer {
+        footprints: (on_its_way, lines.1.into_iter().chain([own]).collect()),
+        topic,
+        wrapping,
+        name,
+        origin: Origin { producer: id, epoch: opened.epoch, after: 0, first_sequence: 0 },
+        under_way,
+        skipped: Skipped::default(),
+    };
+    Ok((producer, answer))
+}

@@ -1,0 +1,85 @@
+//! Cancel a tree of tasks on a topic.
+//!
+//! Law: it returns when the catalog has the tombstone and each partition works by it. A later owner gets the topic by a later
+//! change of the catalog, so it has the tombstone before it delivers anything. No tombstone goes within its topic's retention time,
+//! or while a message from before it is unfinished.
+
+use super::list::check_exists;
+use danube_broker_telemetry::Clock;
+use crate::tasks::deps::TaskDeps;
+use danube_broker_topics::scan;
+use danube_catalog::Topic;
+use danube_catalog::change::CancelTree;
+use danube_core::task::TaskId;
+use danube_core::{Fault, Position, TopicName, WallMs};
+use danube_wire::proto::task as proto;
+
+/// Bytes of a reason that the catalog keeps.
+const REASON_LEN_MAX: usize = 256;
+/// How long a tombstone stays at least where the topic has no retention time, in milliseconds.
+const KEPT_MS_MIN: u64 = 3_600_000;
+
+pub(crate) async fn call(
+    deps: &TaskDeps,
+    request: proto::CancelTasksRequest,
+) -> Result<proto::CancelTasksResponse, Fault> {
+    let proto::CancelTasksRequest { topic, root, mut reason } = request;
+    let topic = TopicName::parse(&topic)?;
+    let partitions = deps.catalog.partitions(&topic)?;
+    // Otherwise whatever gets that offset one day would be cancelled.
+    if let Some(id) = root.parse::<TaskId>().ok().filter(|id| id.topic.base() == topic.base()) {
+        check_exists(deps, &id)?;
+    }
+    reason.truncate(reason.floor_char_boundary(REASON_LEN_MAX));
+    let mut keeps_expired = false;
+    for partition in &partitions {
+        keeps_expired |= needs_expired(deps, partition, &root).await?;
+    }
+    let change = CancelTree { topic, root: root.clone(), reason, keeps_expired };
+    change.check()?;
+    deps.catalog.commit(change).await?;
+    let mut interrupted = 0;
+    for partition in partitions {
+        interrupted += deps.topics.get(&partition).await?.interrupted(root.clone()).await?;
+    }
+    Ok(proto::CancelTasksResponse { interrupted })
+}
+
+/// Whether a topic needs tombstones that are older than its retention time.
+///
+/// # Errors
+/// `Exhausted` where one that it needs would have to give way to that of `root`.
+async fn needs_expired(deps: &TaskDeps, name: &TopicName, root: &str) -> Result<bool, Fault> {
+    let view = deps.catalog.view();
+    let Some(topic) = view.topic(name).filter(|it| !it.cancelled.is_empty()) else {
+        return Ok(false);
+    };
+    let kept_ms = deps.catalog.settings(&view, name, topic).retention(true).time_ms;
+    let horizon = WallMs(Clock::wall().0.saturating_sub(kept_ms.unwrap_or(KEPT_MS_MIN)));
+    if let Some(oldest) = topic.cancelled.displaced_by(root)
+        && (horizon <= oldest.at || has_unfinished(deps, name, topic, oldest.at).await?)
+    {
+        return Err(Fault::exhausted(format!(
+            "topic `{name}` remembers as many cancelled trees as it can, and still needs the oldest, `{}`; work off its \
+             backlog, shorten its retention time, or cancel many tasks by one root",
+            oldest.root.escape_debug()
+        )));
+    }
+    Ok(kept_ms.is_some() && has_unfinished(deps, name, topic, horizon).await?)
+}
+
+/// Whether a message that came before `at` may still be delivered.
+async fn has_unfinished(
+    deps: &TaskDeps,
+    name: &TopicName,
+    topic: &Topic,
+    at: WallMs,
+) -> Result<bool, Fault> {
+    if topic.delivery == danube_core::Delivery::NonReliable {
+        return Ok(false);
+    }
+    let log = deps.topics.log_of(name, topic)?;
+    let cursors = topic.subscriptions.values().map(|it| log.subscription(it.id, it.start).cursor());
+    let first = cursors.min().unwrap_or_default().max(log.bounds().start);
+    Ok(first < scan::locate(&log, Position::Time(at)).await?)
+}

@@ -1,0 +1,235 @@
+//! How tasks stand: the unfinished ones, one, or a tree. Each broker tells of the topics that it serves.
+//!
+//! There is no index of trees: it would cost every publish, for a question that people ask. The newest part of each log is read.
+//!
+//! Law: what is read is bounded, and the answer says what was left out.
+
+use super::row;
+use danube_broker_telemetry::Clock;
+use crate::tasks::deps::TaskDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::scan;
+use danube_broker_topics::topic::{Mark, Wanted};
+use danube_catalog::Topic;
+use danube_catalog::access::Permission::ReadPayload;
+use danube_core::task::{STATES, TaskId, attribute, has_ended};
+use danube_core::{Delivery, Fault, Intent, Offset, TopicName, TopicPattern};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
+use danube_wire::record::Record;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Tasks of one answer: unless it is said, and at most.
+const LIMIT: usize = 100;
+const LIMIT_MAX: usize = 1_000;
+/// The latest messages of a topic among which a tree is looked for, and their bytes.
+const SEARCHED_MAX: u64 = 200_000;
+const SEARCHED_BYTES_MAX: usize = 512 << 20;
+/// Sentences about what was left out.
+const GAPS_MAX: usize = 20;
+const PART: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
+
+pub(super) async fn call(
+    deps: &TaskDeps,
+    caller: Caller,
+    request: ListTasksRequest,
+) -> Result<ListTasksResponse, Fault> {
+    if !request.state.is_empty() && !STATES.contains(&request.state.as_str()) {
+        let (state, known) = (request.state.escape_debug(), STATES.join(", "));
+        return Err(Fault::invalid(format!("`{state}` is no state of a task; there are {known}")));
+    }
+    let one: Option<TaskId> =
+        Some(&request.task).filter(|it| !it.is_empty()).map(|it| it.parse()).transpose()?;
+    let named = one.as_ref().map_or(request.topic.as_str(), |id| id.topic.as_str());
+    let pattern = Some(named).filter(|it| !it.is_empty()).map(TopicPattern::parse).transpose()?;
+    if let Some(only) = pattern.as_ref().and_then(TopicPattern::only) {
+        caller.check(&deps.access, ReadPayload, &only)?;
+        deps.catalog.partitions(&only)?;
+    }
+    let (view, mut answer) = (deps.catalog.view(), ListTasksResponse::default());
+    let root = request.root.parse::<TaskId>().ok();
+    let silent = caller.answers_for.iter().flat_map(|it| it.0.iter());
+    answer
+        .gaps
+        .extend(silent.map(|broker| format!("broker {broker} does not answer for its topics")));
+    for (name, topic) in view
+        .topics()
+        .filter(|(_, it)| it.owner == deps.catalog.node() && it.delivery == Delivery::Reliable)
+    {
+        let log = deps.topics.log_of(name, topic)?;
+        let is_meant = match (&one, &pattern) {
+            (Some(id), _) => id.topic == *name && id.offset < log.bounds().next,
+            (None, Some(pattern)) => pattern.matches(name) || pattern.matches(&name.base()),
+            (None, None) => {
+                is_queue(name, topic, &log) || root.as_ref().is_some_and(|it| it.topic == *name)
+            }
+        };
+        if is_meant && caller.check(&deps.access, ReadPayload, name).is_ok() {
+            let search = Search { deps, name, topic, log, request: &request };
+            if let Err(fault) = search.add_to(&mut answer, one.as_ref()).await {
+                answer.gaps.push(fault.message);
+            }
+            cut(&request, &mut answer);
+        }
+    }
+    Ok(answer)
+}
+
+/// Whether its messages are tasks, where nobody has named it.
+fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
+    let is_declared = topic.settings.as_ref().is_some_and(|it| it.intent == Intent::TaskQueue)
+        || !topic.overrides.queue.is_empty();
+    log.count() > 0
+        && !name.is_dead_letter()
+        && (is_declared || Mark::ALL.iter().any(|mark| mark.is_in(log)))
+}
+
+/// # Errors
+/// `NotFound` unless the task was published.
+pub(super) fn check_exists(deps: &TaskDeps, id: &TaskId) -> Result<(), Fault> {
+    let view = deps.catalog.view();
+    match view.topic(&id.topic).map(|topic| deps.topics.log_of(&id.topic, topic)).transpose()? {
+        Some(log) if id.offset < log.bounds().next => Ok(()),
+        _ => Err(Fault::not_found(format!("there is no task `{id}`; see danube ctl tasks list"))),
+    }
+}
+
+/// The part of a request that is about one topic partition.
+struct Search<'a> {
+    deps: &'a TaskDeps,
+    name: &'a TopicName,
+    topic: &'a Topic,
+    log: TopicLog,
+    request: &'a ListTasksRequest,
+}
+
+impl Search<'_> {
+    async fn add_to(
+        &self,
+        answer: &mut ListTasksResponse,
+        one: Option<&TaskId>,
+    ) -> Result<(), Fault> {
+        let Search { deps, name, topic, request, .. } = *self;
+        let mut messages = BTreeMap::new();
+        let wanted = match one {
+            Some(id) => Wanted::At(vec![id.offset]),
+            None if !request.root.is_empty() => {
+                messages = self.tree(&mut answer.gaps).await?;
+                let itself = request
+                    .root
+                    .parse::<TaskId>()
+                    .ok()
+                    .filter(|id| id.topic == *name && id.offset < self.log.bounds().next);
+                Wanted::At(messages.keys().copied().chain(itself.map(|id| id.offset)).collect())
+            }
+            None if topic.subscriptions.is_empty() || deps.topics.has_waiting(name, topic) => {
+                Wanted::Unfinished(if request.state.is_empty() {
+                    limit(request)
+                } else {
+                    LIMIT_MAX
+                })
+            }
+            None => Wanted::At(Vec::new()),
+        };
+        // A topic is not loaded to hear that it has nothing.
+        let wants_unfinished = match &wanted {
+            Wanted::At(offsets) if offsets.is_empty() => return Ok(()),
+            wanted => matches!(wanted, Wanted::Unfinished(_)),
+        };
+        let seen = deps.topics.get(name).await?.look(wanted).await?;
+        if wants_unfinished && seen.backlog > seen.tasks.len() as u64 {
+            answer.gaps.push(format!(
+                "`{name}` has {} unfinished tasks; {} were looked at",
+                seen.backlog,
+                seen.tasks.len()
+            ));
+        }
+        let unread =
+            seen.tasks.iter().map(|it| it.offset).filter(|it| !messages.contains_key(it)).collect();
+        messages.extend(self.read(unread).await?);
+        let now = Clock::wall();
+        for task in seen.tasks {
+            let message = messages.get(&task.offset).cloned().unwrap_or_default();
+            let task = row::of_task(name, &topic.cancelled, now, message, task);
+            if wants_unfinished && has_ended(&task.state) {
+                continue;
+            }
+            *answer.states.entry(task.state.clone()).or_default() += 1;
+            answer.tasks.extend(
+                Some(task).filter(|it| request.state.is_empty() || it.state == request.state),
+            );
+        }
+        answer.topics.push(name.to_string());
+        Ok(())
+    }
+
+    /// The messages of the tree.
+    async fn tree(&self, gaps: &mut Vec<String>) -> Result<BTreeMap<Offset, Task>, Fault> {
+        let bounds = self.log.bounds();
+        let first = self.log.last(SEARCHED_MAX).max(bounds.start);
+        let (mut found, mut next, mut bytes) = (BTreeMap::new(), first, 0);
+        while next < bounds.next && bytes < SEARCHED_BYTES_MAX {
+            let batch = scan::read(&self.log, next, PART).await?;
+            next = batch.next.max(next.next());
+            for (offset, stored) in batch.records {
+                bytes += stored.len();
+                let record = Record::parse(stored)
+                    .ok()
+                    .filter(|it| it.attribute(attribute::ROOT) == Some(&self.request.root));
+                found.extend(record.map(|record| (offset, row::of_message(&record))));
+            }
+        }
+        if bounds.start < first || next < bounds.next {
+            gaps.push(format!("of `{}` only offsets {first} to {next} were searched", self.name));
+        }
+        Ok(found)
+    }
+
+    /// The messages at these offsets, as far as they are kept.
+    async fn read(&self, mut offsets: BTreeSet<Offset>) -> Result<Vec<(Offset, Task)>, Fault> {
+        let mut found = Vec::new();
+        while let Some(&from) = offsets.first() {
+            let in_a_row =
+                offsets.iter().zip(from.0..).take_while(|(offset, next)| offset.0 == *next).count();
+            let batch =
+                scan::read(&self.log, from, ReadLimit { records_max: in_a_row, ..PART }).await?;
+            offsets = offsets.split_off(&batch.next.max(from.next()));
+            let told =
+                |(offset, stored)| Some((offset, row::of_message(&Record::parse(stored).ok()?)));
+            found.extend(batch.records.into_iter().filter_map(told));
+        }
+        Ok(found)
+    }
+}
+
+fn limit(request: &ListTasksRequest) -> usize {
+    if request.limit == 0 { LIMIT } else { LIMIT_MAX.min(request.limit as usize) }
+}
+
+fn cut(request: &ListTasksRequest, answer: &mut ListTasksResponse) {
+    answer.tasks.sort_by_cached_key(|task| {
+        (STATES.iter().position(|it| *it == task.state), task.published)
+    });
+    answer.tasks.truncate(limit(request));
+    answer.gaps.truncate(GAPS_MAX);
+}
+
+/// Each broker is asked the same.
+pub(super) fn as_it_is(_: &mut ListTasksRequest) {}
+
+pub(super) fn merge(
+    request: &ListTasksRequest,
+    answers: Vec<ListTasksResponse>,
+) -> ListTasksResponse {
+    let mut all = ListTasksResponse::default();
+    for ListTasksResponse { tasks, states, topics, gaps } in answers {
+        states
+            .into_iter()
+            .for_each(|(state, count)| *all.states.entry(state).or_default() += count);
+        all.tasks.extend(tasks);
+        all.topics.extend(topics);
+        all.gaps.extend(gaps);
+    }
+    cut(request, &mut all);
+    all
+}

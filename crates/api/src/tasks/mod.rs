@@ -1,0 +1,43 @@
+//! The package `danube.task.v1`: tasks from outside their deliveries, one file for each kind of call.
+//!
+//! It is served to clients and to administrators. What it leaves to others: every decision.
+
+pub(crate) mod cancel;
+mod create_queue;
+mod deps;
+mod list;
+mod park;
+mod probe;
+mod row;
+mod schedule;
+
+pub use deps::TaskDeps;
+use crate::answer::Dispatcher;
+use crate::answer::{attributed, gathered, unary};
+use danube_wire::proto::task as proto;
+use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub struct TaskService {
+    dispatcher: Dispatcher,
+deps: Arc<TaskDeps>,
+}
+
+pub fn server(dispatcher: Dispatcher, deps: &Arc<TaskDeps>) -> TasksServer<TaskService> {
+    TasksServer::new(TaskService { dispatcher, deps: Arc::clone(deps) })
+}
+
+/// Whose methods these are, for the macros.
+type This = TaskService;
+
+impl Tasks for TaskService {
+    unary!("Tasks", create_queue, create_queue::call, proto::CreateQueueRequest => proto::CreateQueueResponse);
+    gathered!("Tasks", list_tasks, list::call, proto::ListTasksRequest => proto::ListTasksResponse, list::as_it_is, list::merge);
+    unary!("Tasks", cancel_tasks, cancel::call, proto::CancelTasksRequest => proto::CancelTasksResponse);
+    unary!("Tasks", park_task, park::park, proto::ParkTaskRequest => proto::Changed);
+    unary!("Tasks", resume_task, park::resume, proto::ResumeTaskRequest => proto::Changed);
+    unary!("Tasks", probe_task, probe::call, proto::ProbeTaskRequest => proto::ProbeTaskResponse);
+    attributed!("Tasks", set_schedule, schedule::set, proto::SetScheduleRequest => proto::SetScheduleResponse);
+    unary!("Tasks", list_schedules, schedule::list, proto::ListSchedulesRequest => proto::ListSchedulesResponse);
+}

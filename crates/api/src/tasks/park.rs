@@ -1,0 +1,56 @@
+//! Have a task wait for a person, and go on.
+
+use super::list::check_exists;
+use crate::tasks::deps::TaskDeps;
+use danube_broker_topics::topic::{self, Claim, Verdict};
+use danube_catalog::time_limits::check_duration;
+use danube_core::task::TaskId;
+use danube_core::{Fault, SubscriptionName};
+use danube_wire::proto::task as proto;
+
+pub(super) async fn park(
+    deps: &TaskDeps,
+    request: proto::ParkTaskRequest,
+) -> Result<proto::Changed, Fault> {
+    check_duration("timeout_ms", request.timeout_ms)?;
+    let verdict = topic::park(&request.reason, request.timeout_ms, request.default_answer);
+    change(
+        deps,
+        (&request.task, &request.subscription),
+        verdict,
+        "is finished, or has no subscription yet",
+    )
+    .await
+}
+
+pub(super) async fn resume(
+    deps: &TaskDeps,
+    request: proto::ResumeTaskRequest,
+) -> Result<proto::Changed, Fault> {
+    let verdict = Verdict::Resume(request.answer.into());
+    change(deps, (&request.task, &request.subscription), verdict, "is not parked").await
+}
+
+async fn change(
+    deps: &TaskDeps,
+    (task, subscription): (&str, &str),
+    verdict: Verdict,
+    why_not: &str,
+) -> Result<proto::Changed, Fault> {
+    let id: TaskId = task.parse()?;
+    let only =
+        Some(subscription).filter(|it| !it.is_empty()).map(SubscriptionName::parse).transpose()?;
+    check_exists(deps, &id)?;
+    let changed = deps
+        .topics
+        .get(&id.topic)
+        .await?
+        .change_task(only, Claim::of(id.offset, verdict))
+        .await?;
+    if changed.is_empty() {
+        return Err(Fault::precondition(format!(
+            "task `{id}` {why_not}; see danube ctl tasks get {id}"
+        )));
+    }
+    Ok(proto::Changed { subscriptions: changed.iter().map(ToString::to_string).collect() })
+}

@@ -1,0 +1,72 @@
+//! Set, remove and list the schedules of a topic; [`danube_broker_topics::schedules`] fires them.
+
+use danube_broker_telemetry::Clock;
+use crate::tasks::deps::TaskDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::change::ConfigureTopic;
+use danube_catalog::{Schedule, TopicOverrides};
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::task as proto;
+use std::collections::BTreeMap;
+
+pub(super) async fn set(
+    deps: &TaskDeps,
+    caller: Caller,
+    request: proto::SetScheduleRequest,
+) -> Result<proto::SetScheduleResponse, Fault> {
+    let (topic, name) = (TopicName::parse(&request.topic)?, request.name);
+    let is_there = schedules(deps, &topic)?.contains_key(&name);
+    let (mut set, mut clear) = (TopicOverrides::default(), Vec::new());
+    match request.schedule {
+        Some(proto::Schedule { cron, every, timezone, message, key, attributes }) => {
+            let schedule = Schedule {
+                cron,
+                every,
+                timezone,
+                message,
+                key,
+                attributes: attributes.into_iter().collect(),
+            };
+            schedule.check(&name)?;
+            set.schedules.insert(name, schedule);
+        }
+        None if is_there => clear.push(format!("schedules.{name}")),
+        None => {
+            let name = name.escape_debug();
+            return Err(Fault::not_found(format!(
+                "topic `{topic}` has no schedule `{name}`; see danube ctl tasks schedules {topic}"
+            )));
+        }
+    }
+    let next = set.schedules.values().next().map_or(0, next);
+    deps.access.commit_and_wait_as(ConfigureTopic { topic: topic.base(), set, clear }, &caller).await?;
+    Ok(proto::SetScheduleResponse { next })
+}
+
+pub(super) async fn list(
+    deps: &TaskDeps,
+    request: proto::ListSchedulesRequest,
+) -> Result<proto::ListSchedulesResponse, Fault> {
+    let topic = TopicName::parse(&request.topic)?;
+    let view = deps.catalog.view();
+    let listed = schedules(deps, &topic)?.into_iter().map(|(name, schedule)| {
+        let is_suspended = danube_broker_topics::schedules::suspension(deps.access.security(), &view, &topic, &name).is_some();
+        let next = if is_suspended { 0 } else { next(&schedule) };
+        proto::ListedSchedule { name, when: schedule.when(), next }
+    });
+    Ok(proto::ListSchedulesResponse { schedules: listed.collect() })
+}
+
+fn schedules(deps: &TaskDeps, topic: &TopicName) -> Result<BTreeMap<String, Schedule>, Fault> {
+    let first = deps.catalog.partitions(topic)?.swap_remove(0);
+    Ok(deps
+        .catalog
+        .view()
+        .topic(&first)
+        .map(|it| it.overrides.schedules.clone())
+        .unwrap_or_default())
+}
+
+fn next(schedule: &Schedule) -> u64 {
+    schedule.after(Clock::wall()).unwrap_or_default().0
+}

@@ -1,0 +1,221 @@
+//! Builds the parts of a broker in dependency order and hands each the handles that it needs.
+//!
+//! Only this crate sees [`Parts`]; no part can reach another through it.
+
+use crate::cluster::Membership;
+use crate::options::BrokerOptions;
+use danube_broker_access::AccessControl;
+use danube_broker_access::audit::Audit;
+use danube_broker_access::connections::Connections;
+use danube_broker_api::admin::{Admin, AdminDeps, AdminState};
+use danube_broker_api::rpc::{Rpc, RpcDeps};
+use danube_broker_api::schemas::{NativeSchemas, Registry};
+use danube_broker_api::stream::{self, SessionDeps};
+use danube_broker_api::tasks::TaskDeps;
+use danube_broker_api::{BrokerStatus, Dispatcher};
+use danube_broker_cluster::gateway::Gateway;
+use danube_broker_cluster::{Inspector, Lease, LoadManager, PeerService, Peers, StorageChecks, Transfers};
+use danube_broker_node::storage::{self, RemoteStorage, Shipper};
+use danube_broker_node::tuning::{self, LogTuner};
+use danube_broker_node::{Addresses, Availability, CatalogClient};
+use danube_broker_registry::Schemas;
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::metrics::Metrics;
+use danube_broker_telemetry::traces::Traces;
+use danube_broker_topics::cluster_hooks::TopicMover;
+use danube_broker_topics::{Topics, TopicsConfig, reconcile};
+use danube_core::Incarnation;
+use danube_meta::Meta;
+use danube_store::Store;
+use danube_tier::AwayDisk;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+/// Bytes of publishes that may wait for the log at a time, over all topics.
+const PUBLISH_BYTES_MAX: usize = 64 << 20;
+
+/// What the start of a broker has opened before its parts are built.
+pub(crate) struct Opened {
+    pub(crate) meta: Meta,
+    pub(crate) store: Store,
+    /// The log's disk, if segments can be offloaded from it to remote storage.
+    pub(crate) disk: Option<Arc<AwayDisk>>,
+    pub(crate) incarnation: Incarnation,
+    /// `None` for a standalone broker.
+    pub(crate) membership: Option<Membership>,
+    pub(crate) addresses: Addresses,
+    /// The URL under which clients reach this broker.
+    pub(crate) broker_url: String,
+}
+
+/// Owns the parts of one broker. Their background tasks hold weak references, and end with it.
+pub(crate) struct Parts {
+    pub(crate) catalog: CatalogClient,
+    pub(crate) store: Arc<Store>,
+    pub(crate) storage: Arc<RemoteStorage>,
+    pub(crate) availability: Arc<Availability>,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) access: Arc<AccessControl>,
+    pub(crate) schemas: Arc<Schemas>,
+    pub(crate) topics: Arc<Topics>,
+    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) load: Arc<LoadManager>,
+    /// `None` for a standalone broker.
+    pub(crate) lease: Option<Arc<Lease>>,
+    pub(crate) status: Arc<BrokerStatus>,
+    pub(crate) dispatcher: Dispatcher,
+    pub(crate) task_deps: Arc<TaskDeps>,
+    pub(crate) session_deps: Arc<SessionDeps>,
+    /// Cancelled when the broker begins to stop; streams then end by themselves.
+    pub(crate) stopping: CancellationToken,
+    rpc_deps: Arc<RpcDeps>,
+    admin_deps: Arc<AdminDeps>,
+    membership: Option<Membership>,
+    tuner: Arc<LogTuner>,
+}
+
+impl Parts {
+    /// Builds the parts and starts the background tasks that a standalone broker has too.
+    pub(crate) fn start(options: &BrokerOptions, opened: Opened) -> Arc<Parts> {
+        let Opened { meta, store, disk, incarnation, membership, addresses, broker_url } = opened;
+        let (clock, stopping) = (Clock::start(), CancellationToken::new());
+        let metrics = Arc::new(Metrics::new(&options.metrics));
+        let traces = Traces::new(options.tracer.clone());
+
+        let catalog = CatalogClient::new(meta, membership.is_some(), options.defaults());
+        let (store, storage) = (Arc::new(store), Arc::<RemoteStorage>::default());
+        let availability = Arc::new(Availability::new(storage.clone()));
+        let tuner = Arc::new(LogTuner { catalog: catalog.clone(), store: store.clone(), storage: storage.clone(), clock, options: options.storage.clone(), data_dir: options.data_dir.clone() });
+
+        let security = &options.security;
+        let connections = Arc::new(Connections::new(options.admin_addr.is_some(), security.tokens.is_some()));
+        let links = membership.as_ref().map(|membership| membership.links.clone());
+        let (audit, audit_queue) = Audit::new();
+        let broker_auth = links.as_ref().map(|links| links.auth().clone());
+        let access = Arc::new(AccessControl::new(catalog.clone(), clock, security.clone(), audit, broker_auth));
+        let schemas = Arc::new(Schemas::new(catalog.clone(), access.clone(), clock));
+
+        let peers = Arc::new(Peers::new(catalog.clone(), links));
+        let lease = catalog.in_cluster().then(|| Arc::new(Lease::new(catalog.clone(), clock)));
+        let publish_memory = Arc::new(Semaphore::new(PUBLISH_BYTES_MAX));
+        let topics = Topics::new(TopicsConfig {
+            catalog: catalog.clone(), store: store.clone(), storage: storage.clone(), availability: availability.clone(), schemas: schemas.clone(),
+            access: access.clone(), metrics: metrics.clone(), traces: traces.clone(), clock, incarnation, broker_url: broker_url.clone(),
+            publish_memory: publish_memory.clone(), lease: lease.clone().map(|lease| lease as _), remote: catalog.in_cluster().then(|| peers.clone() as _),
+            stopping: stopping.clone(), auto_create_topics: options.auto_create_topics, default_intent: options.default_intent,
+        });
+
+        let transfers = Arc::new(Transfers::new(catalog.clone(), store.clone(), topics.clone(), peers.clone(), incarnation, stopping.clone()));
+        let rules = options.cluster.as_ref().and_then(|cluster| cluster.recovery.load_manager.clone());
+        let load = Arc::new(LoadManager::new(catalog.clone(), store.clone(), topics.clone(), peers.clone(), clock, rules));
+        let gateway = Arc::new(Gateway::new(catalog.clone(), access.clone(), availability.clone(), peers.clone(), broker_url.clone(), stopping.clone()));
+
+        let status = Arc::new(BrokerStatus {
+            catalog: catalog.clone(), store: store.clone(), topics: topics.clone(), availability: availability.clone(), connections: connections.clone(),
+            metrics: metrics.clone(), tls: security.tls.clone(), clock, stopping: stopping.clone(),
+        });
+        let task_deps = Arc::new(TaskDeps { catalog: catalog.clone(), topics: topics.clone(), access: access.clone() });
+        let rpc_deps = Arc::new(RpcDeps {
+            catalog: catalog.clone(), topics: topics.clone(), access: access.clone(), schemas: schemas.clone(), availability: availability.clone(),
+            gateway: gateway.clone(), tasks: task_deps.clone(), traces: traces.clone(), clock, stopping: stopping.clone(), broker_url: broker_url.clone(), proxy_url: options.proxy(),
+        });
+        let session_deps = Arc::new(SessionDeps {
+            catalog: catalog.clone(), topics: topics.clone(), access: access.clone(), schemas: schemas.clone(), availability: availability.clone(),
+            gateway: gateway.clone(), traces, clock, stopping: stopping.clone(), publish_memory,
+        });
+        let admin_deps = Arc::new(AdminDeps {
+            catalog: catalog.clone(), topics: topics.clone(), access: access.clone(), schemas: schemas.clone(), store: store.clone(), storage: storage.clone(),
+            connections: connections.clone(),
+            inspector: Arc::new(Inspector { catalog: catalog.clone(), topics: topics.clone(), peers: peers.clone() }),
+            load: load.clone(),
+            storage_checks: Arc::new(StorageChecks::new(catalog.clone(), peers, storage.clone(), options.log_dir())),
+            status: status.clone(), logs: options.logs.clone(), clock, addresses, broker_url, started_at: Clock::wall(),
+            default_intent: options.default_intent, config_files: options.config_files.clone(), state: AdminState::default(),
+        });
+        let dispatcher = Dispatcher { gateway, access: access.clone(), metrics };
+
+        let mover = catalog.in_cluster().then(|| transfers.clone() as Arc<dyn TopicMover>);
+        reconcile::start(&topics, mover.as_ref());
+        topics.start_unloading();
+        topics.start_expiring();
+        topics.start_audit_writer(audit_queue);
+        status.start_keeping_figures();
+        if let Some(membership) = &membership {
+            membership.guard.audit_to(&access);
+        }
+        let parts = Parts {
+            catalog, store, storage, availability, incarnation, connections, access, schemas, topics, transfers, load, lease, status, dispatcher,
+            task_deps, session_deps, stopping, rpc_deps, admin_deps, membership, tuner,
+        };
+        parts.start_uploading(options, disk);
+        Arc::new(parts)
+    }
+
+    /// Starts the task that uploads the log to the remote storage that the catalog names.
+    fn start_uploading(&self, options: &BrokerOptions, disk: Option<Arc<AwayDisk>>) {
+        let retention = tuning::start(&self.tuner, disk.clone());
+        if let Some(disk) = disk {
+            // Older messages may exist only in remote storage, and a consumer may read them at once.
+            let view = self.catalog.view();
+            let remote = view.storage().and_then(|storage| storage::place(storage, self.catalog.node()).ok()?.open().ok());
+            remote.into_iter().for_each(|remote| disk.serve_from(remote));
+            self.storage.has(disk);
+        }
+        let (store, buffered) = (Arc::downgrade(&self.store), Arc::downgrade(&self.store));
+        let topics = Arc::downgrade(&self.topics);
+        let shipper = Shipper {
+            buffer_cutter: Box::new(move |from| Some(buffered.upgrade()?.buffer_cutter(from))),
+            fence: Box::new(move || topics.upgrade().iter().for_each(Topics::fence)),
+            shared: Arc::clone(&self.storage),
+            meta: self.catalog.meta().clone(),
+            dir: options.log_dir(),
+            has_heirs: self.catalog.in_cluster(),
+            retention,
+        };
+        let task = tokio::spawn(shipper.run(move || {
+            let store = store.upgrade()?;
+            Some((store.cutter(), store.bases()))
+        }));
+        self.storage.is_run_by(task.abort_handle());
+    }
+
+    /// Syncs the log, waits briefly for its end to reach remote storage, and stops the upload.
+    pub(crate) async fn finish_uploading(&self) {
+        let store = Arc::clone(&self.store);
+        if let Ok(Ok(end)) = tokio::task::spawn_blocking(move || store.sync()).await {
+            self.storage.finish(end).await;
+        }
+    }
+
+    pub(crate) fn rpc(&self) -> Rpc {
+        Rpc::new(self.dispatcher.clone(), self.rpc_deps.clone())
+    }
+
+    pub(crate) fn admin(&self) -> Admin {
+        Admin::new(self.dispatcher.clone(), self.admin_deps.clone())
+    }
+
+    pub(crate) fn registry(&self) -> Registry {
+        Registry::new(self.dispatcher.clone(), self.schemas.clone())
+    }
+
+    pub(crate) fn native_schemas(&self) -> NativeSchemas {
+        NativeSchemas::new(self.dispatcher.clone(), self.schemas.clone())
+    }
+
+    pub(crate) fn sessions(&self) -> stream::Server {
+        stream::server(self.dispatcher.clone(), self.session_deps.clone())
+    }
+
+    /// Returns the routes for calls from other brokers, or `None` for a standalone broker.
+    pub(crate) fn peer_routes(&self) -> Option<axum::Router> {
+        let guard = self.membership.as_ref()?.guard.clone();
+        let service = PeerService {
+            topics: self.topics.clone(), transfers: self.transfers.clone(), load: self.load.clone(), inspector: self.admin_deps.inspector.clone(),
+            storage_checks: self.admin_deps.storage_checks.clone(), clients: self.rpc(), stopping: self.stopping.clone(),
+        };
+        Some(service.into_router(guard))
+    }
+}

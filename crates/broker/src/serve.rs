@@ -1,0 +1,177 @@
+//! Serves the broker's gRPC and HTTP services on its listeners.
+
+use crate::listeners::Listeners;
+use crate::parts::Parts;
+use danube_broker_access::server;
+use danube_broker_api::{Services, http, tasks};
+use danube_broker_cluster::{drain, register};
+use danube_broker_telemetry::Clock;
+use danube_broker_access::connections::{self, Connections, Door, Seats};
+use danube_broker_node::data_dir;
+use danube_broker_access::doors;
+use danube_broker_access::health;
+use crate::inside::{self, Called, Inside};
+use danube_broker_node::Addresses;
+use crate::options::BrokerOptions;
+use danube_broker_access::peer::{self, Peer};
+use danube_catalog::change::{
+    AcceptLog, Change, CreateNamespace, OpenLog, Outcome, StartIncarnation, TASKS_LEVEL,
+    UNACKED_MESSAGES_MAX, UseTasks,
+};
+use danube_core::{Fault, FaultKind, Incarnation, NamespaceName};
+use danube_keys::TlsServer;
+use danube_meta::{Meta, MetaError, MetaOptions};
+use danube_store::disk::OsDisk;
+use danube_store::started::{self, Apart, Started};
+use danube_store::{CloseError, OpenError, RecoveryProgress, Store, StoreOptions};
+use danube_tier::AwayDisk;
+use danube_wire::limit::REQUEST_LEN_MAX;
+use danube_wire::proto::control::control_server::ControlServer;
+use danube_wire::proto::danube::consumer_service_server::ConsumerServiceServer;
+use danube_wire::proto::danube::discovery_server::DiscoveryServer;
+use danube_wire::proto::danube::health_check_server::HealthCheckServer;
+use danube_wire::proto::danube::producer_service_server::ProducerServiceServer;
+use danube_wire::proto::danube::storage_service_server::StorageServiceServer;
+use danube_wire::proto::danube_admin::broker_admin_server::BrokerAdminServer;
+use danube_wire::proto::danube_admin::cluster_admin_server::ClusterAdminServer;
+use danube_wire::proto::danube_admin::namespace_admin_server::NamespaceAdminServer;
+use danube_wire::proto::danube_admin::security_admin_server::SecurityAdminServer;
+use danube_wire::proto::danube_admin::topic_admin_server::TopicAdminServer;
+use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistryServer;
+use danube_wire::proto::stream::schemas_server::SchemasServer;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tower::util::MapRequestLayer;
+
+/// Spawns one server task for each listener.
+pub(crate) struct Servers<'a> {
+    pub(crate) options: &'a BrokerOptions,
+    pub(crate) parts: &'a Parts,
+    pub(crate) addresses: Addresses,
+    pub(crate) tasks: &'a mut JoinSet<()>,
+    /// Ends the servers once their connections have drained.
+    pub(crate) stop: &'a CancellationToken,
+}
+
+impl Servers<'_> {
+    pub(crate) fn serve(&mut self, listeners: Listeners, called: Called, pages: axum::Router) {
+        let parts = self.parts;
+let Connections([for_clients, for_admins, for_http]) = &*parts.connections;
+let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
+let registry = SchemaRegistryServer::new(parts.registry());
+let rpc = parts.rpc();
+let producers = ProducerServiceServer::new(rpc.clone());
+        let clients = Services::default()
+            .add_service(producers.max_decoding_message_size(REQUEST_LEN_MAX))
+            .add_service(ConsumerServiceServer::new(rpc.clone()))
+            .add_service(DiscoveryServer::new(rpc.clone()))
+            .add_service(HealthCheckServer::new(rpc.clone()))
+            .add_service(StorageServiceServer::new(rpc))
+            .add_service(parts.sessions())
+            .add_service(SchemasServer::new(parts.native_schemas()))
+            .add_service(task_server())
+            .add_service(registry.clone());
+        let clients = match parts.peer_routes() { Some(peers) => clients.merge_unlisted(peers), None => clients,
+        };
+        let at = listeners.addresses;
+        let all = self.administration(clients.clone());
+        let stop = self.stop.clone().cancelled_owned();
+        let inside = Server::builder().add_routes(all.clone().into_internal_routes());
+        self.tasks.spawn(async move {
+            if let Err(error) = inside.serve_with_incoming_shutdown(called, stop).await {
+                tracing::error!(%error, "the console is not served any more");
+            }
+        });
+        if let Some((listener, address)) = listeners.extra_admin {
+            self.serve_grpc(all.clone(), listener, for_clients, address);
+        }
+        match listeners.admin {
+            None => self.serve_grpc(all, listeners.broker, for_clients, at.broker),
+            Some(listener) => {
+                self.serve_grpc(clients, listeners.broker, for_clients, at.broker);
+                let admins = self.administration(
+                    Services::default()
+                        .add_service(registry)
+                        .add_service(task_server()),
+                );
+                self.serve_grpc(admins, listener, for_admins, at.admin);
+            }
+        }
+        let router = http::router(parts.status.clone(), parts.access.clone()).merge(pages);
+        let router = self.options.browser_guard(at.http).protect(router);
+        self.serve_at(
+            doors::tell_callers(router, at),
+            doors::may_be_read(self.options.security.open_metrics),
+            // A browser that is asked for a certificate asks its user.
+            TlsServer::config,
+            listeners.http,
+            for_http,
+        );
+    }
+
+    /// What administrators ask, beside `others`.
+    fn administration(&self, others: Services) -> Services {
+        let admin = self.parts.admin();
+        // Two services take manifests, which may exceed the 4 MiB that gRPC allows by default.
+        others
+            .add_service(BrokerAdminServer::new(admin.clone()))
+            .add_service(
+                ClusterAdminServer::new(admin.clone()).max_decoding_message_size(REQUEST_LEN_MAX),
+            )
+            .add_service(NamespaceAdminServer::new(admin.clone()))
+            .add_service(TopicAdminServer::new(admin.clone()))
+            .add_service(SecurityAdminServer::new(admin.clone()))
+            .add_service(ControlServer::new(admin).max_decoding_message_size(REQUEST_LEN_MAX))
+    }
+
+    fn serve_grpc(
+        &mut self,
+        services: Services,
+        listener: TcpListener,
+        seats: &Arc<Seats>,
+        here: SocketAddr,
+    ) {
+        let router =
+            doors::tell_strangers(services.into_routes(&self.parts.status), here, self.addresses);
+        let router = self.options.browser_guard(here).protect_grpc(router);
+        let tls = if self.parts.catalog.in_cluster() {
+            TlsServer::mutual_config
+        } else {
+            TlsServer::config
+        };
+        self.serve_at(router, |_, path| health::PATHS.contains(&path), tls, listener, seats);
+    }
+
+    /// `may_be_read` says what is served without TLS where TLS is spoken.
+    fn serve_at(
+        &mut self,
+        router: axum::Router,
+        may_be_read: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
+        tls: fn(&TlsServer) -> Arc<tokio_rustls::rustls::ServerConfig>,
+        listener: TcpListener,
+        seats: &Arc<Seats>,
+    ) {
+        let security = &self.options.security;
+        let tls = security.tls.as_ref().map(tls);
+        let router = match &tls {
+            Some(_) => doors::tell_the_exposed(router, security.authority.as_deref(), may_be_read),
+            None => router,
+        };
+        let door = Door::new(listener, seats, tls);
+        let stop = self.stop.clone().cancelled_owned();
+        self.tasks.spawn(async move {
+            let mut server = server().layer(MapRequestLayer::new(peer::hear));
+            let router = server.add_routes(Routes::from(router));
+            if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), stop).await {
+                tracing::error!(%error, "an address is not served any more");
+            }
+        });
+    }
+}

@@ -1,0 +1,586 @@
+//! Every call of the table by those who may not make it and by who may, and the end of open streams.
+
+mod limits;
+mod tenants;
+
+use crate::broker::Broker;
+use danube_broker_telemetry::Clock;
+use crate::{BrokerOptions, Quota, SecurityOptions};
+use axum::http::{HeaderValue, Method, Request, Version, header};
+use danube_catalog::AUDIT_TOPIC;
+use danube_catalog::access::{CALLS, Permission, Resource};
+use danube_catalog::change::{Change, CreateBinding, CreateRole, DeleteBinding, RevokeSubject};
+use danube_catalog::security::{Binding, Permissions, Principal, PrincipalKind, Role, Scope};
+use danube_core::name::{BindingId, PrincipalName, ProducerName, RoleName};
+use danube_core::{ProducerId, TopicName};
+use danube_keys::{Chain, TokenKey};
+use danube_wire::connect::{Channel, Connector};
+use danube_wire::proto::control::control_client::ControlClient;
+use danube_wire::proto::danube as proto;
+use danube_wire::proto::danube::consumer_service_client::ConsumerServiceClient;
+use danube_wire::proto::danube_admin::security_admin_client::SecurityAdminClient;
+use danube_wire::proto::danube_admin::topic_admin_client::TopicAdminClient;
+use danube_wire::proto::stream::stream_client::StreamClient;
+use danube_wire::proto::{control, danube_admin as admin, stream};
+use danube_wire::record;
+use danube_wire::unary::Message;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::{Code, Status};
+
+const TOPIC: &str = "/default/t";
+/// Keeps the dead letters of several topics.
+const LETTERS: &str = "/default/letters";
+/// Long enough for any machine; reached only when an answer never comes.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Longer than any test.
+const LONG_MS: u64 = 600_000;
+
+struct House {
+    broker: Broker,
+    key: TokenKey,
+    channel: Channel,
+    _dir: tempfile::TempDir,
+}
+
+fn principal(name: &str) -> Principal {
+    let name = PrincipalName::parse(name).expect("well formed");
+    Principal { kind: PrincipalKind::User, name }
+}
+
+fn binding(who: &str, role: &str, scope: &Scope) -> Binding {
+    Binding {
+        id: BindingId::parse(&format!("{who}-{role}")).expect("well formed"),
+        principal: principal(who),
+        roles: [RoleName::parse(role).expect("well formed")].into(),
+        scope: scope.clone(),
+    }
+}
+
+fn with<T>(authorization: &str, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("authorization", authorization.parse().expect("text"));
+    request
+}
+
+impl House {
+    async fn open() -> House {
+        House::with_quota(Quota::default()).await
+    }
+
+    async fn with_quota(quota: Quota) -> House {
+        let dir = tempfile::tempdir().expect("a directory");
+        let key = TokenKey::new(&vec![7; 32].into()).expect("long enough");
+        let super_admins = vec![principal("root").name];
+        let tokens = Some(key.clone());
+        let security =
+            SecurityOptions { tokens, super_admins, quota, ..SecurityOptions::default() };
+        let options = BrokerOptions { security, ..BrokerOptions::local(dir.path()) };
+        let broker = Broker::start(options, |_| {}).await.expect("starts");
+        let url = format!("http://{}", broker.addresses().broker);
+        let channel = Connector::default().connect(&url).await.expect("connects");
+        House { broker, key, channel, _dir: dir }
+    }
+
+    async fn change(&self, change: impl Into<Change>) {
+        let meta = &self.broker.parts().catalog.meta();
+        meta.propose(change, Clock::wall()).await.expect("taken");
+    }
+
+    async fn bind(&self, who: &str, role: &str, scope: &Scope) {
+        self.change(CreateBinding { binding: binding(who, role, scope) }).await;
+    }
+
+    /// What a call of `who` has as its authorization, for so long.
+    fn bearer(&self, who: &str, ttl_ms: u64) -> String {
+        let issued = self.key.issue(principal(who), Clock::wall(), ttl_ms, true);
+        format!("Bearer {}", issued.token)
+    }
+
+    fn request<T>(&self, who: &str, message: T) -> tonic::Request<T> {
+        with(&self.bearer(who, LONG_MS), message)
+    }
+
+    /// What a call with an empty message is refused with before it has an answer.
+    async fn call(&self, path: &'static str, authorization: Option<&str>) -> Option<Code> {
+        self.call_with(path, authorization, &[]).await
+    }
+
+    async fn call_with(
+        &self,
+        path: &'static str,
+        authorization: Option<&str>,
+        message: &[u8],
+    ) -> Option<Code> {
+        let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+        let mut request = Request::new(Body::new(axum::body::Body::from(frame)));
+        *request.method_mut() = Method::POST;
+        *request.version_mut() = Version::HTTP_2;
+        *request.uri_mut() = path.parse().expect("a path");
+        let headers = request.headers_mut();
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        if let Some(value) = authorization {
+            headers.insert(header::AUTHORIZATION, value.parse().expect("text"));
+        }
+        let mut channel = self.channel.clone();
+        std::future::poll_fn(|cx| channel.poll_ready(cx)).await.expect("connected");
+        let answer = tokio::time::timeout(PATIENCE, channel.call(request)).await;
+        let answer = answer.unwrap_or_else(|_| panic!("{path} has no answer")).expect("an answer");
+        Status::from_header_map(answer.headers()).map(|status| status.code())
+    }
+}
+
+#[tokio::test]
+async fn attack_20_every_call_is_for_who_has_its_permission_and_nobody_else() {
+    let house = House::open().await;
+    let name = |text: String| RoleName::parse(&text).expect("well formed");
+    for permission in Permission::ALL {
+        let others = Permission::ALL.into_iter().filter(|other| *other != permission);
+        let others: Vec<Permission> = others.collect();
+        for (role, of) in [("with", vec![permission]), ("without", others)] {
+            let role = format!("{role}-{}", permission.as_str());
+            let permissions = Permissions::of(&of);
+            let made = Role { name: name(role.clone()), permissions };
+            house.change(CreateRole { role: made, super_admins: vec![] }).await;
+            house.bind(&role, &role, &Scope::Cluster).await;
+        }
+    }
+    for row in CALLS {
+        let permission = row.permission.as_str();
+        let refused = async |token: Option<&str>| house.call(row.call, token).await;
+        for wrong in [None, Some("Bearer x"), Some("Basic cm9vdDpyb290"), Some("")] {
+            assert_eq!(refused(wrong).await, Some(Code::Unauthenticated), "{} {wrong:?}", row.call);
+        }
+        let needs_none = row.resource == Resource::Caller;
+        for who in ["nobody", &format!("without-{permission}")].into_iter().filter(|_| !needs_none)
+        {
+            let code = refused(Some(&house.bearer(who, LONG_MS))).await;
+            assert_eq!(code, Some(Code::PermissionDenied), "{} as {who}", row.call);
+        }
+        for who in ["root", &format!("with-{permission}")] {
+            let code = refused(Some(&house.bearer(who, LONG_MS))).await;
+            let is_in = !matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied));
+            assert!(is_in, "{} as {who}: {code:?}", row.call);
+        }
+    }
+}
+
+/// Opens a session that publishes to the topic and one that joins all, and a compatible consumer.
+struct Streams {
+    native: tonic::Streaming<stream::BrokerFrame>,
+    _says: tokio::sync::mpsc::Sender<stream::ClientFrame>,
+    compatible: tonic::Streaming<proto::StreamMessage>,
+}
+
+impl Streams {
+    async fn open(house: &House, who: &str, ttl_ms: u64) -> Streams {
+        let authorization = &house.bearer(who, ttl_ms);
+        let (says, outgoing) = tokio::sync::mpsc::channel(4);
+        let open = stream::OpenProducer {
+            producer: 1,
+            topic: TOPIC.to_owned(),
+            producer_name: "p".to_owned(),
+            ..Default::default()
+        };
+        let frame = stream::ClientFrame { open_producers: vec![open], ..Default::default() };
+        says.send(frame).await.expect("open");
+        let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
+        let mut sessions = StreamClient::new(house.channel.clone());
+        let mut native =
+            sessions.session(with(authorization, outgoing)).await.expect("let in").into_inner();
+        let heard = native.message().await.expect("well").expect("an answer");
+        assert_eq!(heard.producers_opened.len(), 1, "{heard:?}");
+        let mut consumers = ConsumerServiceClient::new(house.channel.clone());
+        let subscribe = proto::ConsumerRequest {
+            topic_name: TOPIC.to_owned(),
+            consumer_name: who.to_owned(),
+            subscription: who.to_owned(),
+            ..Default::default()
+        };
+        let consumer = consumers.subscribe(with(authorization, subscribe)).await.expect("may");
+        let consumer_id = consumer.into_inner().consumer_id;
+        let receive = proto::ReceiveRequest { request_id: 1, consumer_id };
+        let compatible = consumers.receive_messages(with(authorization, receive)).await;
+        let compatible = compatible.expect("may").into_inner();
+        Streams { native, _says: says, compatible }
+    }
+
+    /// Both end by themselves, such that their clients come again.
+    async fn end(mut self) -> String {
+        let ended = async {
+            let native = loop {
+                if let Err(status) = self.native.message().await {
+                    break status;
+                }
+            };
+            (native, self.compatible.message().await.expect_err("no more"))
+        };
+        let (native, compatible) = tokio::time::timeout(PATIENCE, ended).await.expect("they end");
+        assert_eq!((native.code(), compatible.code()), (Code::Unavailable, Code::Unavailable));
+        assert_eq!(native.message(), compatible.message());
+        native.message().to_owned()
+    }
+}
+
+#[tokio::test]
+async fn attacks_10_and_11_an_open_stream_ends_with_the_right_to_it() {
+    let house = House::open().await;
+    let scope = Scope::parse("topic", TOPIC).expect("well formed");
+    for role in ["producer", "consumer"] {
+        house.bind("ann", role, &scope).await;
+        house.bind("bob", role, &scope).await;
+    }
+    let anns = Streams::open(&house, "ann", LONG_MS).await;
+    let bobs = Streams::open(&house, "bob", LONG_MS).await;
+    for role in ["producer", "consumer"] {
+        let binding = binding("ann", role, &scope).key();
+        house.change(DeleteBinding { binding, super_admins: vec![] }).await;
+    }
+    assert!(anns.end().await.contains("changed"));
+
+    let (subject, before) = (principal("bob").name, house.bearer("bob", LONG_MS));
+    house.change(RevokeSubject { subject, super_admins: vec![] }).await;
+    assert!(bobs.end().await.contains("revoked"));
+    let code = house.call(CALLS[0].call, Some(&before)).await;
+    assert_eq!(code, Some(Code::Unauthenticated));
+
+    house.bind("eve", "admin", &Scope::Cluster).await;
+    let eves = Streams::open(&house, "eve", 2_000).await;
+    assert!(eves.end().await.contains("expired"));
+}
+
+#[tokio::test]
+async fn attacks_22_and_25_who_may_not_use_a_topic_makes_none_and_learns_of_none() {
+    let house = House::open().await;
+    let scope = Scope::parse("topic", "/default/a/**").expect("well formed");
+    for role in ["producer", "consumer"] {
+        house.bind("ann", role, &scope).await;
+    }
+    let mut producers =
+        proto::producer_service_client::ProducerServiceClient::new(house.channel.clone());
+    let mut create = async |who: &str, topic: &str| {
+        let request = proto::ProducerRequest {
+            topic_name: topic.to_owned(),
+            producer_name: "p".to_owned(),
+            ..Default::default()
+        };
+        producers.create_producer(house.request(who, request)).await.map_err(|s| s.code())
+    };
+    for (who, topic) in
+        [("ann", "/default/b"), ("ann", "/default/ab-part-1"), ("bob", "/default/a/x")]
+    {
+        assert_eq!(create(who, topic).await.err(), Some(Code::PermissionDenied), "{who} {topic}");
+    }
+    let view = house.broker.parts().catalog.view();
+    let made: Vec<&str> = view.topics().map(|(name, _)| name.as_str()).collect();
+    assert_eq!(made, [AUDIT_TOPIC], "and that is the broker's own");
+    assert!(create("ann", "/default/a/x").await.is_ok());
+    assert!(create("root", "/default/b").await.is_ok());
+
+    // What is there and what is not look the same.
+    let mut discovery = proto::discovery_client::DiscoveryClient::new(house.channel.clone());
+    let mut said = BTreeSet::new();
+    for topic in ["/default/b", "/default/c"] {
+        let lookup = proto::TopicLookupRequest { request_id: 1, topic: topic.to_owned() };
+        let status = discovery.topic_lookup(house.request("ann", lookup)).await.expect_err(topic);
+        assert_eq!(status.code(), Code::PermissionDenied);
+        said.insert(status.message().replace(topic, "T"));
+    }
+    assert_eq!(said.len(), 1, "{said:?}");
+
+    let mut control = ControlClient::new(house.channel.clone());
+    let list = control::ListTopicsRequest::default();
+    let seen = control.list_topics(house.request("ann", list)).await.expect("may").into_inner();
+    let seen: Vec<String> = seen.topics.into_iter().map(|topic| topic.name).collect();
+    assert_eq!(seen, ["/default/a/x"]);
+}
+
+#[tokio::test]
+async fn the_audit_log_has_changes_and_denials_and_cannot_be_changed() {
+    let house = House::open().await;
+    let mut topics = TopicAdminClient::new(house.channel.clone());
+    let named = |name: &str| admin::TopicRequest { name: name.to_owned() };
+    let create = admin::NewTopicRequest { name: TOPIC.to_owned(), ..Default::default() };
+    topics.create_topic(house.request("root", create)).await.expect("may");
+    let denied =
+        topics.delete_topic(house.request("bob", named(TOPIC))).await.expect_err("may not");
+    assert_eq!(denied.code(), Code::PermissionDenied);
+    topics.delete_topic(house.request("root", named(TOPIC))).await.expect("may");
+    let binding = admin::BindingDefinition {
+        id: "b".to_owned(),
+        principal_type: "user".to_owned(),
+        principal_name: "bob".to_owned(),
+        role_names: vec!["producer".to_owned()],
+        scope: "cluster".to_owned(),
+        ..Default::default()
+    };
+    let bind = admin::CreateBindingRequest { binding: Some(binding) };
+    let mut security = SecurityAdminClient::new(house.channel.clone());
+    security.create_binding(house.request("root", bind)).await.expect("may");
+    let session = "/danube.stream.v1.Stream/Session";
+    let eve = house.bearer("eve", LONG_MS);
+    assert_eq!(house.call(session, Some(&eve)).await, Some(Code::PermissionDenied));
+    assert_eq!(house.call(CALLS[0].call, None).await, Some(Code::Unauthenticated));
+    for (of, name) in [("root", AUDIT_TOPIC), ("root", "/system/audit-part-0")] {
+        let status = topics.delete_topic(house.request(of, named(name))).await;
+        assert_eq!(status.map_err(|status| status.code()).err(), Some(Code::PermissionDenied));
+    }
+
+    let mut control = ControlClient::new(house.channel.clone());
+    let peek = control::PeekMessagesRequest {
+        name: AUDIT_TOPIC.to_owned(),
+        limit: 100,
+        ..Default::default()
+    };
+    let lines = control.peek_messages(house.request("root", peek)).await.expect("may").into_inner();
+    let mut chain = Chain::default();
+    let told = lines.messages.iter().map(|message| {
+        let line = chain.follow(&message.payload).expect("the line that follows").entry;
+        let (_, method) = line.call.rsplit_once('/').expect("a call");
+        format!("{} {method} {}: {}", line.who.as_deref().unwrap_or("?"), line.on, line.outcome)
+    });
+    assert_eq!(
+        told.collect::<Vec<_>>(),
+        [
+            "user:root CreateTopic topic `/default/t`: ok",
+            "user:bob DeleteTopic topic `/default/t`: permission_denied",
+            "user:root DeleteTopic topic `/default/t`: ok",
+            "user:root CreateBinding binding `cluster:b`: producer for `user:bob`: ok",
+            "user:eve Session anything: permission_denied",
+            "? CreateProducer anything: unauthenticated",
+            "user:root DeleteTopic topic `/system/audit`: permission_denied",
+            "user:root DeleteTopic topic `/system/audit-part-0`: permission_denied",
+        ]
+    );
+}
+
+#[tokio::test]
+async fn attack_12_who_was_revoked_goes_on_with_a_new_token_and_no_other() {
+    let house = House::open().await;
+    let mut security = SecurityAdminClient::new(house.channel.clone());
+    let mut control = ControlClient::new(house.channel.clone());
+    let mut whoami = async |token: &str| {
+        let request = with(&format!("Bearer {token}"), control::WhoAmIRequest {});
+        control.who_am_i(request).await.map(tonic::Response::into_inner)
+    };
+    let asked = admin::IssueTokenRequest { subject: "ann".to_owned(), ..Default::default() };
+    let mut issue = async || {
+        let issued = security.issue_token(house.request("root", asked.clone())).await;
+        issued.expect("root may").into_inner()
+    };
+    let old = issue().await;
+    let own = whoami(&old.token).await.expect("she needs no right to be told");
+    assert_eq!(own.principal.as_deref(), Some("service_account:ann"));
+    assert_eq!(own.expires_at_ms, Some(old.expires_at * 1_000));
+    assert!(!own.may_do_everything && own.grants.is_empty(), "{own:?}");
+
+    let subject = principal("ann").name;
+    house.change(RevokeSubject { subject, super_admins: vec![] }).await;
+    let new = issue().await;
+    assert_eq!(whoami(&old.token).await.expect_err("revoked").code(), Code::Unauthenticated);
+    assert!(whoami(&new.token).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_check_names_the_binding_or_the_roles_that_would_do() {
+    let house = House::open().await;
+    house
+        .bind("ann", "producer", &Scope::parse("topic", "/default/a/**").expect("well formed"))
+        .await;
+    let mut control = ControlClient::new(house.channel.clone());
+    let mut check = async |who: &str, resource: &str| {
+        let request = control::CheckAccessRequest {
+            principal: format!("user:{who}"),
+            permission: "produce".to_owned(),
+            resource: resource.to_owned(),
+        };
+        let answer = control.check_access(house.request("root", request)).await;
+        answer.expect("root may").into_inner()
+    };
+    let yes = check("ann", "/default/a/b").await;
+    assert!(yes.allowed && !yes.by_configuration);
+    assert_eq!(yes.grants[0].binding, "ann-producer");
+    assert_eq!(yes.grants[0].permissions, ["Lookup", "Produce"]);
+    for (who, resource) in
+        [("ann", "/default/b"), ("ann", "default"), ("ann", ""), ("bob", "/default/a/b")]
+    {
+        let no = check(who, resource).await;
+        assert!(!no.allowed && no.grants.is_empty(), "{who} {resource}");
+        assert_eq!(no.roles, ["admin", "producer"]);
+    }
+    assert!(check("root", "").await.by_configuration);
+}
+
+#[tokio::test]
+async fn attack_28_dead_letters_go_only_where_who_sends_them_may_write() {
+    let house = House::open().await;
+    house.bind("ann", "admin", &Scope::parse("topic", "/default/a/**").expect("well formed")).await;
+    let mut topics = TopicAdminClient::new(house.channel.clone());
+    let mut control = ControlClient::new(house.channel.clone());
+    let create = admin::NewTopicRequest { name: "/default/a/x".to_owned(), ..Default::default() };
+    topics.create_topic(house.request("ann", create)).await.expect("may");
+    let elsewhere = Some("/default/b".to_owned());
+    let configure = control::ConfigureTopicRequest {
+        topic: "/default/a/x".to_owned(),
+        dead_letter_topic: elsewhere.clone(),
+        ..Default::default()
+    };
+    let failure_policy = Some(admin::SubscriptionFailurePolicy {
+        dead_letter_topic: elsewhere,
+        ..Default::default()
+    });
+    let set = admin::SetSubscriptionFailurePolicyRequest {
+        topic: "/default/a/x".to_owned(),
+        subscription: "s".to_owned(),
+        failure_policy,
+    };
+    for status in [
+        control.configure_topic(house.request("ann", configure)).await.expect_err("not there"),
+        topics
+            .set_subscription_failure_policy(house.request("ann", set))
+            .await
+            .expect_err("not there"),
+    ] {
+        assert_eq!(status.code(), Code::PermissionDenied, "{status:?}");
+        assert!(status.message().contains("lacks Produce on topic `/default/b`"), "{status:?}");
+    }
+}
+
+#[tokio::test]
+async fn attack_29_a_replay_writes_only_where_who_asks_for_it_may() {
+    let house = House::open().await;
+    house.bind("ann", "admin", &Scope::parse("topic", LETTERS).expect("well formed")).await;
+    let mut topics = TopicAdminClient::new(house.channel.clone());
+    for name in [LETTERS, TOPIC, "/default/secret"] {
+        let create = admin::NewTopicRequest {
+            name: name.to_owned(),
+            dispatch_strategy: admin::DispatchStrategy::Reliable.into(),
+            ..Default::default()
+        };
+        topics.create_topic(house.request("root", create)).await.expect("may");
+    }
+    let parts = house.broker.parts();
+    let letters = TopicName::parse(LETTERS).expect("well formed");
+    let letters = parts.topics.get(&letters).await.expect("it was made");
+    let producer = ProducerId::derive(letters.identity().id, "broker");
+    let message = proto::StreamMessage {
+        attributes: [(record::header::ORIGINAL_TOPIC.to_owned(), TOPIC.to_owned())].into(),
+        ..Default::default()
+    };
+    let name = ProducerName::parse("broker").expect("well formed");
+    let record = record::encode_trusted(producer, &message);
+    letters.publish(producer, name, &[record]).await.expect("stored");
+
+    let mut control = ControlClient::new(house.channel.clone());
+    let replay = control::ReplayDeadLettersRequest {
+        name: LETTERS.to_owned(),
+        offset: Some(0),
+        payload: Some(b"anything".to_vec()),
+        ..Default::default()
+    };
+    let mut told = async |who: &str| {
+        let answer = control.replay_dead_letters(house.request(who, replay.clone())).await;
+        answer.expect("these letters are theirs").into_inner().letters.remove(0).error
+    };
+    let refused = told("ann").await.expect("she may not write there");
+    assert!(refused.contains("lacks Produce on topic `/default/t`"), "{refused}");
+    assert_eq!(told("root").await, None);
+
+    let others = control::ReplayDeadLettersRequest {
+        name: LETTERS.to_owned(),
+        dead_letter_topic: Some("/default/secret".to_owned()),
+        ..Default::default()
+    };
+    let status = control.replay_dead_letters(house.request("ann", others)).await;
+    assert_eq!(status.expect_err("another's").code(), Code::PermissionDenied);
+}
+
+#[tokio::test]
+async fn attack_21_guessed_ids_give_no_word_on_a_foreign_subscription() {
+    let house = House::open().await;
+    house.bind("eve", "admin", &Scope::parse("topic", "/default/hers").expect("well formed")).await;
+    let _theirs = Streams::open(&house, "root", LONG_MS).await;
+    let view = house.broker.parts().catalog.view();
+    let id = view.topic(&TopicName::parse(TOPIC).expect("well formed")).expect("made").id;
+    let consumer_id = danube_core::ConsumerId::derive(id, "root", "root").0;
+    let msg_id = Some(proto::MsgId { topic_name: TOPIC.into(), ..Default::default() });
+    // The other three begin with the same fields.
+    let word = proto::AckRequest { request_id: 1, msg_id, subscription_name: "root".into() }
+        .encode_to_vec();
+    let seek = admin::SeekSubscriptionRequest {
+        topic: TOPIC.into(),
+        subscription: "root".into(),
+        to_offset: Some(0),
+        to_timestamp_ns: None,
+    };
+    for (path, message) in [
+        ("/danube.ConsumerService/Ack", &word),
+        ("/danube.ConsumerService/Nack", &word),
+        ("/danube.ConsumerService/ExtendVisibility", &word),
+        ("/danube.ConsumerService/ReportProgress", &word),
+        (
+            "/danube.ConsumerService/ReceiveMessages",
+            &proto::ReceiveRequest { request_id: 1, consumer_id }.encode_to_vec(),
+        ),
+        ("/danube_admin.TopicAdmin/SeekSubscription", &seek.encode_to_vec()),
+    ] {
+        for (who, is_denied) in [("eve", true), ("root", false)] {
+            let code = house.call_with(path, Some(&house.bearer(who, LONG_MS)), message).await;
+            assert_eq!(code == Some(Code::PermissionDenied), is_denied, "{who}, {path}: {code:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn attack_30_a_manifest_with_one_foreign_topic_writes_nothing() {
+    let house = House::open().await;
+    house.bind("ann", "admin", &Scope::parse("topic", "/default/a/**").expect("well formed")).await;
+    let topic = |at| {
+        format!("{{name: /default/{}/t{at}, intent: realtime}}", if at == 7 { "b" } else { "a" })
+    };
+    let text = format!("topics: [{}]", (1..=9).map(topic).collect::<Vec<_>>().join(", "));
+    let files = vec![control::ManifestFile { name: "nine.yaml".into(), text }];
+    let apply = control::ApplyManifestRequest { files, ..Default::default() };
+    let made = || {
+        house
+            .broker
+            .parts()
+            .catalog
+            .view()
+            .topics()
+            .filter(|(name, _)| name.as_str().starts_with("/default/"))
+            .count()
+    };
+    let mut control = ControlClient::new(house.channel.clone());
+    let refused =
+        control.apply_manifest(house.request("ann", apply.clone())).await.expect_err("not hers");
+    assert_eq!((refused.code(), made()), (Code::PermissionDenied, 0));
+    control.apply_manifest(house.request("root", apply)).await.expect("may");
+    assert_eq!(made(), 9);
+}
+
+/// Requests are decoded, and the names in them parsed, before their token is looked at.
+#[tokio::test]
+async fn attack_39_whatever_a_stranger_sends_to_any_call_is_refused() {
+    let house = House::open().await;
+    let field = |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8], bytes].concat();
+    let mut messages =
+        vec![vec![0xff; 11], vec![0x7b; 10_000], [&[0x10][..], &[0xff; 9], &[1]].concat()];
+    for text in ["/", "//é-part-", "/a/b-part-99999999999999999999-dlq", "/**/**", "é@-1", "\0"] {
+        messages.extend((1..=3).map(|number| field(number, text.as_bytes())));
+        messages.push(field(2, &field(2, text.as_bytes())));
+    }
+    for access in CALLS.iter() {
+        for message in &messages {
+            let code = house.call_with(access.call, None, message).await;
+            assert!(
+                matches!(code, Some(Code::Unauthenticated | Code::Internal)),
+                "{} with {message:?}: {code:?}",
+                access.call
+            );
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Limits and quotas against a tenant who administers a namespace, and durations at their edge.
+
+use super::tenants::{assert_denied, dead_letter_of};
+use super::*;
+use danube_catalog::settings::Limit;
+use danube_catalog::time_limits::DURATION_MS_MAX;
+use danube_core::task::attribute;
+use danube_wire::proto::danube_admin::namespace_admin_client::NamespaceAdminClient;
+use danube_wire::proto::task::{self, tasks_client::TasksClient};
+
+const QUEUE: &str = "/a/plain";
+
+impl House {
+    /// Sets the publish rate of the namespace `a`, or unsets it.
+    async fn set_rate(&self, who: &str, rate: Option<u32>) -> Result<(), Status> {
+        let name = Limit::MaxPublishRate.as_str().to_owned();
+        let request = control::SetNamespacePoliciesRequest {
+            namespace: "a".into(),
+            set: rate.map(|rate| (name.clone(), rate)).into_iter().collect(),
+            clear: rate.is_none().then_some(name).into_iter().collect(),
+        };
+        self.control().set_namespace_policies(self.request(who, request)).await.map(drop)
+    }
+
+    async fn set_limit(&self, who: &str, limit: Limit, value: u32) -> Result<(), Status> {
+        let request = control::ConfigureTopicRequest {
+            topic: QUEUE.into(),
+            limits: [(limit.as_str().to_owned(), value)].into(),
+            ..Default::default()
+        };
+        self.control().configure_topic(self.request(who, request)).await.map(drop)
+    }
+
+    fn rate(&self) -> u32 {
+        let (parts, name) = (self.broker.parts(), TopicName::parse(QUEUE).expect("a name"));
+        let view = parts.catalog.view();
+        let settings = parts.settings(&view, &name, view.topic(&name).expect("it exists"));
+        settings.limit(Limit::MaxPublishRate).value
+    }
+
+    async fn schedule(&self, who: &str, name: &str) {
+        let schedule =
+            task::Schedule { every: Some("1s".into()), message: name.into(), ..Default::default() };
+        let request = task::SetScheduleRequest {
+            topic: QUEUE.into(),
+            name: name.into(),
+            schedule: Some(schedule),
+        };
+        let mut tasks = TasksClient::new(self.channel.clone());
+        tasks.set_schedule(self.request(who, request)).await.expect("allowed");
+    }
+
+    /// Waits until `holds` is true of the messages of the queue, and returns them.
+    async fn until_fired(
+        &self,
+        holds: impl Fn(&[control::PeekedMessage]) -> bool,
+    ) -> Vec<control::PeekedMessage> {
+        let poll = async {
+            let mut ticks = tokio::time::interval(Duration::from_millis(50));
+            loop {
+                ticks.tick().await;
+                let messages = self.peek(QUEUE).await;
+                if holds(&messages) {
+                    return messages;
+                }
+            }
+        };
+        tokio::time::timeout(PATIENCE, poll).await.expect("the schedules fire")
+    }
+}
+
+fn count(messages: &[control::PeekedMessage], name: &str) -> usize {
+    messages.iter().filter(|message| message.payload == name.as_bytes()).count()
+}
+
+/// Checks that no more was published than one second's burst and `rate` a second after it. A slow
+/// machine only widens the bound.
+#[track_caller]
+fn assert_within_rate(count: usize, rate: u64, since: danube_core::WallMs, until: u64) {
+    let allowed = rate + 1 + rate * until.saturating_sub(since.0) / 1_000;
+    assert!(count as u64 <= allowed, "{count} messages, where {allowed} are allowed");
+}
+
+/// Has `ann` create six schedules, and checks that all fire, at two messages a second in all.
+async fn assert_schedules_fire_twice_a_second(house: &House) {
+    let names = ["s0", "s1", "s2", "s3", "s4", "s5"];
+    for name in names {
+        house.schedule("ann", name).await;
+    }
+    let fired = house.until_fired(|fired| names.iter().all(|name| count(fired, name) > 0)).await;
+    let nominal = |message: &control::PeekedMessage| {
+        message.attributes[attribute::SCHEDULED_FOR].parse().expect("a time")
+    };
+    let since = danube_core::WallMs(fired.iter().map(nominal).min().expect("some"));
+    assert_within_rate(fired.len(), 2, since, fired.last().expect("some").publish_time);
+}
+
+#[tokio::test]
+async fn schedules_count_against_the_quota_of_their_creator() {
+    let quota = Quota { max_publish_rate: 2, ..Quota::default() };
+    assert_schedules_fire_twice_a_second(&House::with_quota(quota).await.add_tenants().await).await;
+}
+
+#[tokio::test]
+async fn schedules_count_against_the_rate_of_their_topic() {
+    let house = House::open().await.add_tenants().await;
+    house.set_rate("root", Some(2)).await.expect("allowed");
+    assert_schedules_fire_twice_a_second(&house).await;
+}
+
+#[tokio::test]
+async fn a_schedule_stops_with_the_rights_of_its_creator_and_one_without_a_creator_goes_on() {
+    let house = House::open().await.add_tenants().await;
+    let scope = Scope::parse("namespace", "a").expect("a scope");
+    house.bind("bob", "admin", &scope).await;
+    house.schedule("ann", "revoked").await;
+    house.schedule("bob", "unbound").await;
+    let stored = danube_catalog::Schedule {
+        every: Some("1s".into()),
+        message: "stored".into(),
+        ..Default::default()
+    };
+    let schedules = [("stored".to_owned(), stored)].into();
+    let set = danube_catalog::TopicOverrides { schedules, ..Default::default() };
+    let topic = TopicName::parse(QUEUE).expect("a name");
+    house.change(danube_catalog::change::ConfigureTopic { topic, set, clear: vec![] }).await;
+    house.until_fired(|fired| count(fired, "revoked") > 0 && count(fired, "unbound") > 0).await;
+
+    house.change(RevokeSubject { subject: principal("ann").name, super_admins: vec![] }).await;
+    let binding = binding("bob", "admin", &scope).key();
+    house.change(DeleteBinding { binding, super_admins: vec![] }).await;
+    // A firing that was under way is stored before the next one begins.
+    let seen = count(&house.peek(QUEUE).await, "stored");
+    let before = house.until_fired(|fired| count(fired, "stored") > seen + 1).await;
+    let after = house.until_fired(|fired| count(fired, "stored") > count(&before, "stored")).await;
+    for name in ["revoked", "unbound"] {
+        assert_eq!(count(&after, name), count(&before, name), "{name}");
+    }
+    let list = house.request("root", task::ListSchedulesRequest { topic: QUEUE.into() });
+    let listed = TasksClient::new(house.channel.clone()).list_schedules(list).await;
+    let listed = listed.expect("allowed").into_inner().schedules;
+    let firing: Vec<_> = listed.iter().filter(|it| it.next > 0).map(|it| &it.name).collect();
+    assert_eq!(firing, ["stored"]);
+
+    house.schedule("root", "revoked").await;
+    house.until_fired(|fired| count(fired, "revoked") > count(&after, "revoked")).await;
+}
+
+#[tokio::test]
+async fn a_manifest_takes_over_the_schedules_of_a_revoked_creator() {
+    let house = House::open().await.add_tenants().await;
+    house.bind("bob", "admin", &Scope::Cluster).await;
+    let text = "topics: [{name: /a/nightly, intent: task_queue, schedules: {s: {every: 1d}}}]";
+    let action = async |who: &str| {
+        house.apply(who, "jobs", text).await.expect("allowed").items.remove(0).action
+    };
+    assert_eq!([action("bob").await, action("root").await], ["create", "unchanged"]);
+    house.change(RevokeSubject { subject: principal("bob").name, super_admins: vec![] }).await;
+    assert_eq!([action("root").await, action("root").await], ["update", "unchanged"]);
+}
+
+#[tokio::test]
+async fn a_replay_counts_against_the_quota_of_its_caller() {
+    let quota = Quota { max_publish_rate: 2, ..Quota::default() };
+    let house = House::with_quota(quota).await.add_tenants().await;
+    for _ in 0..6 {
+        house.store("/a/plain-dlq", dead_letter_of(QUEUE)).await;
+    }
+    let (since, mut replayed) = (Clock::wall(), 0);
+    while replayed < 6 {
+        let replay = control::ReplayDeadLettersRequest {
+            name: QUEUE.into(),
+            limit: 100,
+            ..Default::default()
+        };
+        let answer = house.control().replay_dead_letters(house.request("ann", replay)).await;
+        let batch = answer.expect("it waits for the quota").into_inner().letters.len();
+        assert_eq!(batch, 2);
+        assert_within_rate(replayed, 2, since, Clock::wall().0);
+        replayed += batch;
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_can_tighten_a_limit_from_above_and_cannot_lift_it() {
+    let house = House::open().await.add_tenants().await;
+    house.set_limit("ann", Limit::MaxPublishRate, 1_000).await.expect("nothing limits it yet");
+    house.set_rate("root", Some(5)).await.expect("allowed");
+    assert_eq!(house.rate(), 5, "her earlier override is capped");
+    for rate in [0, 6] {
+        assert_denied(house.set_rate("ann", Some(rate)).await, "limits it to 5");
+        assert_denied(house.set_limit("ann", Limit::MaxPublishRate, rate).await, "limits it to 5");
+    }
+    assert_denied(house.set_rate("ann", None).await, "cannot be unset");
+    house.set_limit("ann", Limit::MaxPublishRate, 3).await.expect("tighter");
+    assert_eq!(house.rate(), 3);
+
+    let mut topics = TopicAdminClient::new(house.channel.clone());
+    let mut namespaces = NamespaceAdminClient::new(house.channel.clone());
+    for name in ["/a/orders", QUEUE] {
+        let delete = house.request("ann", admin::TopicRequest { name: name.into() });
+        topics.delete_topic(delete).await.expect("her own");
+    }
+    let namespace = || house.request("ann", admin::NamespaceRequest { name: "a".into() });
+    namespaces.delete_namespace(namespace()).await.expect("her own");
+    namespaces.create_namespace(namespace()).await.expect("her own");
+    let create = admin::NewTopicRequest { name: QUEUE.into(), ..Default::default() };
+    topics.create_topic(house.request("ann", create)).await.expect("her own");
+    assert_eq!(house.rate(), 5, "the limit outlives its namespace");
+    house.set_rate("root", None).await.expect("allowed");
+    assert_eq!(house.rate(), 0);
+}
+
+#[tokio::test]
+async fn a_tenant_creates_no_subscription_past_the_limit() {
+    let house = House::open().await.add_tenants().await;
+    house.set_limit("root", Limit::MaxSubscriptionsPerTopic, 1).await.expect("allowed");
+    let create = async |name: &str| {
+        let request = control::CreateSubscriptionRequest {
+            topic: QUEUE.into(),
+            subscription: name.into(),
+            ..Default::default()
+        };
+        let created = house.control().create_subscription(house.request("ann", request)).await;
+        created.map(drop).map_err(|status| status.code())
+    };
+    assert_eq!([create("one").await, create("two").await], [Ok(()), Err(Code::ResourceExhausted)]);
+}
+
+#[tokio::test]
+async fn durations_beyond_the_limit_are_refused_by_the_calls_that_take_them() {
+    let house = House::open().await.add_tenants().await;
+    let handle = house.broker.parts().topics.get(&TopicName::parse(QUEUE).expect("a name")).await;
+    let delayed = [(attribute::DELIVER_AT, "864000000000000000")].into_iter();
+    let refused = handle.expect("it exists").admit_task(delayed).expect_err("27 million years");
+    assert!(refused.message.contains("2199"), "{refused}");
+
+    let too_long = DURATION_MS_MAX + 1_000;
+    let issue = admin::IssueTokenRequest {
+        subject: "ann".into(),
+        ttl_seconds: too_long / 1_000,
+        ..Default::default()
+    };
+    let park = task::ParkTaskRequest {
+        task: format!("{QUEUE}@0"),
+        timeout_ms: too_long,
+        ..Default::default()
+    };
+    let configure = control::ConfigureTopicRequest {
+        topic: QUEUE.into(),
+        retention_time_ms: Some(too_long),
+        ..Default::default()
+    };
+    let channel = || house.channel.clone();
+    for result in [
+        SecurityAdminClient::new(channel())
+            .issue_token(house.request("root", issue))
+            .await
+            .map(drop),
+        TasksClient::new(channel()).park_task(house.request("root", park)).await.map(drop),
+        house.control().configure_topic(house.request("root", configure)).await.map(drop),
+    ] {
+        let status = result.expect_err("more than 100 years");
+        assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
+        assert!(status.message().contains("100 years"), "{status:?}");
+    }
+}

@@ -1,0 +1,481 @@
+//! Topics behind the services that clients call, on a disk that can be told to refuse.
+
+use crate::tests::messages::LocalMessages;
+use danube_broker_telemetry::Clock;
+use crate::parts::Parts;
+use danube_broker_node::{Addresses, CALL_TIMEOUT};
+use crate::options::BrokerOptions;
+use danube_broker_api::rpc::Rpc;
+use danube_broker_topics::topic::ConsumerStream;
+use danube_catalog::TopicOverrides;
+use danube_catalog::change::{
+    Change, ConfigureTopic, ConfigureTopicSchema, CreateTopic, RegisterSchema, SetFailurePolicy,
+};
+use danube_core::{
+    Backoff, Delivery, FailurePolicy, Incarnation, Intent, PoisonPolicy, SchemaType, SubjectName,
+    SubscriptionName, TopicName, ValidationPolicy, WalSyncMode,
+};
+use danube_meta::{Meta, MetaOptions};
+use danube_store::disk::{Disk, DiskFile, OsDisk};
+use danube_store::{Store, StoreOptions};
+use danube_wire::delivery::Delivery as Delivered;
+use danube_wire::proto::danube as proto;
+use danube_wire::proto::danube::consumer_service_server::ConsumerService;
+use danube_wire::proto::danube::producer_service_server::ProducerService;
+use danube_wire::record::header;
+use futures::{FutureExt, StreamExt};
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Notify;
+use tonic::{Code, Request, Status};
+
+/// The real disk, until it is told to refuse every write, or to stand still.
+#[derive(Clone, Default)]
+struct RefusingDisk {
+    refuses: Arc<AtomicBool>,
+    /// Writes wait while this is held.
+    stands: Arc<parking_lot::Mutex<()>>,
+    /// Only those of dead letters do; it rings when one begins to.
+    letter: Arc<OnceLock<Notify>>,
+}
+
+struct RefusingFile {
+    file: Arc<dyn DiskFile>,
+    disk: RefusingDisk,
+}
+
+impl RefusingDisk {
+    fn wrap(&self, file: io::Result<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(RefusingFile { file: file?, disk: self.clone() }))
+    }
+}
+
+impl Disk for RefusingDisk {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.wrap(OsDisk.create(path))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.wrap(OsDisk.open(path))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        OsDisk.remove(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        OsDisk.rename(from, to)
+    }
+
+    fn make_dir(&self, dir: &Path) -> io::Result<()> {
+        OsDisk.make_dir(dir)
+    }
+
+    fn lock(&self, dir: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        OsDisk.lock(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        OsDisk.list(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        OsDisk.sync_dir(dir)
+    }
+}
+
+impl DiskFile for RefusingFile {
+    fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(at, buffer)
+    }
+
+    fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+        let mark = header::POISON_POLICY.as_bytes();
+        let is_letter = || slices.iter().any(|it| it.windows(mark.len()).any(|it| it == mark));
+        if self.disk.letter.get().is_none_or(|_| is_letter()) {
+            self.disk.letter.get().into_iter().for_each(Notify::notify_one);
+            drop(self.disk.stands.lock());
+        }
+        if self.disk.refuses.load(Ordering::SeqCst) {
+            return Err(io::Error::from_raw_os_error(28));
+        }
+        self.file.write_at(at, slices)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+
+    fn preallocate(&self, len: u64) -> io::Result<()> {
+        self.file.preallocate(len)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+}
+
+/// A broker without listeners.
+struct House {
+    rpc: Rpc,
+    parts: Arc<Parts>,
+    disk: RefusingDisk,
+    _dir: tempfile::TempDir,
+}
+
+impl House {
+    async fn open() -> House {
+        let dir = tempfile::tempdir().expect("a directory");
+        let meta = Meta::open(MetaOptions::new(dir.path().join("raft"))).await.expect("opens");
+        let disk = RefusingDisk::default();
+        let options = StoreOptions::new(dir.path().join("wal"), Incarnation(1));
+        let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {}).expect("opens");
+        let options = BrokerOptions::default();
+        let parts = super::start_parts(&options, meta, store, Incarnation(1));
+        House { rpc: parts.rpc(), parts, disk, _dir: dir }
+    }
+
+    async fn propose(&self, change: impl Into<Change>) {
+        self.parts.catalog.commit(change.into()).await.expect("is taken");
+    }
+
+    async fn create(&self, name: &str, intent: Option<Intent>) {
+        let name = topic(name);
+        self.propose(CreateTopic {
+            delivery: intent.map_or(Delivery::NonReliable, |intent| intent.expand(&name).delivery),
+            name,
+            partitions: None,
+            intent,
+            schema_subject: None,
+            dead_letter_topic: None,
+            implicit: false,
+        })
+        .await;
+    }
+
+    /// From now on the topic takes no message from outside that has not the schema of a subject.
+    async fn enforce(&self, name: &str) {
+        let subject = SubjectName::parse("letters").expect("well formed");
+        self.propose(RegisterSchema {
+            subject: subject.clone(),
+            schema_type: SchemaType::Bytes,
+            definition: "".into(),
+            fingerprint: "sha256:bytes".into(),
+            references: [].into(),
+            description: "".into(),
+            created_by: "".into(),
+            tags: vec![],
+            by: "".into(),
+            expects: 0,
+        })
+        .await;
+        self.propose(ConfigureTopicSchema {
+            topic: topic(name),
+            subject,
+            validation_policy: ValidationPolicy::Enforce,
+            enable_payload_validation: true,
+            by: "".into(),
+        })
+        .await;
+    }
+
+    async fn publish(&self, topic: &str, payload: &str) -> Result<u64, Status> {
+        let producer = self
+            .rpc
+            .create_producer(Request::new(proto::ProducerRequest {
+                topic_name: topic.into(),
+                producer_name: "p".into(),
+                ..Default::default()
+            }))
+            .await?
+            .into_inner();
+        let message = proto::StreamMessage {
+            request_id: 77,
+            msg_id: Some(proto::MsgId {
+                producer_id: producer.producer_id,
+                topic_name: topic.into(),
+                ..Default::default()
+            }),
+            payload: payload.to_owned().into(),
+            producer_name: "p".into(),
+            publish_time: 5,
+            attributes: [
+                ("kept".to_owned(), "yes".to_owned()),
+                ("x-original-topic".to_owned(), "forged".to_owned()),
+            ]
+            .into(),
+            routing_key: Some("k".into()),
+            ..Default::default()
+        };
+        Ok(self.rpc.send_message(Request::new(message)).await?.into_inner().request_id)
+    }
+
+    async fn consume(&self, topic: &str, consumer: &str) -> ConsumerStream {
+        let id = self.subscribe(topic, consumer).await;
+        self.receive(id).await
+    }
+
+    async fn subscribe(&self, topic: &str, consumer: &str) -> u64 {
+        let request = proto::ConsumerRequest {
+            topic_name: topic.into(),
+            consumer_name: consumer.into(),
+            subscription: "s".into(),
+            subscription_type: 1,
+            ..Default::default()
+        };
+        self.rpc.subscribe(Request::new(request)).await.expect("attaches").into_inner().consumer_id
+    }
+
+    async fn receive(&self, consumer_id: u64) -> ConsumerStream {
+        let request = proto::ReceiveRequest { request_id: 0, consumer_id };
+        self.rpc.receive_messages(Request::new(request)).await.expect("opens").into_inner().here()
+    }
+
+    async fn ack(&self, topic: &str, offset: u64) -> Result<(), Status> {
+        let request = proto::AckRequest {
+            request_id: 0,
+            msg_id: Some(id(topic, offset)),
+            subscription_name: "s".into(),
+        };
+        self.rpc.ack(Request::new(request)).await.map(|_| ())
+    }
+
+    async fn nack(&self, topic: &str, offset: u64, reason: &str) {
+        let request = proto::NackRequest {
+            request_id: 0,
+            msg_id: Some(id(topic, offset)),
+            subscription_name: "s".into(),
+            delay_ms: None,
+            reason: Some(reason.into()),
+        };
+        self.rpc.nack(Request::new(request)).await.expect("is taken");
+    }
+}
+
+fn id(topic: &str, offset: u64) -> proto::MsgId {
+    proto::MsgId { topic_name: topic.into(), topic_offset: offset, ..Default::default() }
+}
+
+fn topic(name: &str) -> TopicName {
+    TopicName::parse(name).expect("well formed")
+}
+
+async fn next(stream: &mut ConsumerStream) -> Delivered {
+    stream.next().await.expect("goes on").expect("a delivery")
+}
+
+fn payload(delivery: &Delivered) -> String {
+    String::from_utf8(delivery.record().payload().to_vec()).expect("text")
+}
+
+#[tokio::test]
+async fn a_publish_is_delivered_until_it_is_acknowledged() {
+    let house = House::open().await;
+    house.create("/default/t", Some(Intent::EventStream)).await;
+    let mut stream = house.consume("/default/t", "c").await;
+    assert_eq!(house.publish("/default/t", "one").await.expect("is stored"), 77);
+    let delivery = next(&mut stream).await;
+    assert_eq!((payload(&delivery).as_str(), delivery.offset().0), ("one", 0));
+    assert_eq!(delivery.record().attribute("kept"), Some("yes"));
+    assert_eq!(delivery.record().attribute("x-original-topic"), None, "forged headers go");
+    drop(stream);
+    // The holder is gone, so the message is there for whoever comes.
+    let mut stream = house.consume("/default/t", "d").await;
+    assert_eq!(next(&mut stream).await.offset().0, 0);
+    house.ack("/default/t", 0).await.expect("is taken");
+    house.publish("/default/t", "two").await.expect("is stored");
+    assert_eq!(payload(&next(&mut stream).await), "two");
+}
+
+#[tokio::test]
+async fn while_the_disk_refuses_nothing_is_acknowledged_and_afterwards_everything_goes_on() {
+    let house = House::open().await;
+    house.create("/default/t", Some(Intent::TaskQueue)).await;
+    let mut stream = house.consume("/default/t", "c").await;
+    house.publish("/default/t", "before").await.expect("is stored");
+    assert_eq!(next(&mut stream).await.offset().0, 0);
+
+    house.disk.refuses.store(true, Ordering::SeqCst);
+    let refused = house.publish("/default/t", "during").await.expect_err("cannot be stored");
+    assert!(matches!(refused.code(), Code::ResourceExhausted | Code::Unavailable), "{refused}");
+    assert!(refused.message().contains("/default/t"), "{refused}");
+    let refused = house.ack("/default/t", 0).await.expect_err("cannot be stored");
+    assert!(matches!(refused.code(), Code::ResourceExhausted | Code::Unavailable), "{refused}");
+
+    house.disk.refuses.store(false, Ordering::SeqCst);
+    house.publish("/default/t", "after").await.expect("goes on without a restart");
+    assert_eq!(next(&mut stream).await.offset().0, 1, "a refused publish uses no offset");
+    // The ack is told to be safe once the restatement of all progress is.
+    while let Err(status) = house.ack("/default/t", 0).await {
+        assert_eq!(status.code(), Code::Unavailable, "{status}");
+        tokio::task::yield_now().await;
+    }
+    let id = house.parts.catalog.view().topic(&topic("/default/t")).expect("exists").id;
+    let log = house.parts.store.topic(id, danube_core::Epoch(1));
+    let progress = log.subscriptions().into_values().next().expect("recorded");
+    assert_eq!(progress.cursor().0, 1);
+}
+
+#[tokio::test]
+async fn what_keeps_failing_lands_in_the_dead_letters_with_its_story() {
+    let house = House::open().await;
+    house.create("/default/jobs", Some(Intent::TaskQueue)).await;
+    let policy = FailurePolicy {
+        max_redelivery_count: 1,
+        base_redelivery_delay_ms: 1,
+        backoff_strategy: Backoff::Fixed,
+        poison_policy: PoisonPolicy::DeadLetter,
+        dead_letter_topic: Some(topic("/default/jobs-dlq")),
+        ..FailurePolicy::default()
+    };
+    house
+        .propose(SetFailurePolicy {
+            topic: topic("/default/jobs"),
+            subscription: SubscriptionName::parse("s").expect("well formed"),
+            policy,
+            by_hand: true,
+        })
+        .await;
+    house.enforce("/default/jobs-dlq").await;
+    let refused = house.publish("/default/jobs-dlq", "by a client").await.expect_err("no schema");
+    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
+    let mut dead = house.consume("/default/jobs-dlq", "undertaker").await;
+    let mut stream = house.consume("/default/jobs", "c").await;
+    house.publish("/default/jobs", "poison").await.expect("is stored");
+    house.publish("/default/jobs", "healthy").await.expect("is stored");
+    let mut healthy = None;
+    for _ in 0..3 {
+        let delivery = next(&mut stream).await;
+        match delivery.offset().0 {
+            0 => house.nack("/default/jobs", 0, "bad wheel").await,
+            other => healthy = Some(other),
+        }
+    }
+    assert_eq!(healthy, Some(1), "the healthy one is not held up");
+    let copy = next(&mut dead).await;
+    let message = copy.record().to_message(&topic("/default/jobs-dlq"), "", copy.offset(), None);
+    let story: Vec<String> =
+        message.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let producer = copy.record().attribute("x-original-producer-id").expect("is told").to_owned();
+    expect_test::expect![[r#"
+        kept=yes
+        x-delivery-attempt=2
+        x-failure-reason=bad wheel
+        x-original-broker-addr=http://broker:6650
+        x-original-producer-id=PRODUCER
+        x-original-subscription=s
+        x-original-topic=/default/jobs
+        x-original-topic-offset=0
+        x-poison-policy=dead_letter"#]]
+    .assert_eq(&story.join("\n").replace(&producer, "PRODUCER"));
+    assert_eq!(payload(&copy), "poison");
+    assert_eq!((message.routing_key.as_deref(), message.publish_time), (Some("k"), 5));
+    assert_eq!(message.producer_name, "p");
+    assert!(dead.next().now_or_never().is_none(), "one copy");
+}
+
+#[tokio::test]
+async fn a_slow_listener_of_a_volatile_topic_sees_the_newest() {
+    let house = House::open().await;
+    house.create("/default/live", Some(Intent::Realtime)).await;
+    let mut stream = house.consume("/default/live", "c").await;
+    let count = super::stream::FANOUT_LEN_MAX + 3;
+    for number in 0..count {
+        house.publish("/default/live", &number.to_string()).await.expect("never waits");
+    }
+    assert_eq!(payload(&next(&mut stream).await), "3", "the three oldest were dropped");
+    let text = house.parts.status.scrape();
+    let dropped = r#"danube_subscription_dropped_total{topic="/default/live",subscription="s"} 3"#;
+    assert!(text.contains(dropped), "{text}");
+}
+
+#[tokio::test]
+async fn a_second_stream_of_a_consumer_ends_the_first_with_unavailable() {
+    for (name, intent) in
+        [("/default/kept", Intent::EventStream), ("/default/live", Intent::Realtime)]
+    {
+        let house = House::open().await;
+        house.create(name, Some(intent)).await;
+        let id = house.subscribe(name, "c").await;
+        let mut first = house.receive(id).await;
+        let mut second = house.receive(id).await;
+        let status = first.next().await.expect("is told").expect_err("is over");
+        assert_eq!(status.code(), Code::Unavailable);
+        assert!(first.next().await.is_none());
+        house.publish(name, "for the second").await.expect("is taken");
+        assert_eq!(payload(&next(&mut second).await), "for the second");
+    }
+}
+
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "the disk stands still meanwhile")]
+async fn a_message_that_is_answered_before_it_is_written_is_delivered_after() {
+    let house = House::open().await;
+    house.create("/default/t", Some(Intent::EventStream)).await;
+    let set = TopicOverrides { wal_sync_mode: Some(WalSyncMode::Async), ..Default::default() };
+    house.propose(ConfigureTopic { topic: topic("/default/t"), set, clear: Vec::new() }).await;
+    let mut stream = house.consume("/default/t", "c").await;
+    house.publish("/default/t", "one").await.expect("is stored");
+    next(&mut stream).await;
+    house.ack("/default/t", 0).await.expect("is taken");
+    // An ack is answered before it is written, too.
+    let handle = house.parts.topics.get(&topic("/default/t")).await.expect("is served");
+    let (tell, written) = tokio::sync::oneshot::channel();
+    handle.0.log.as_ref().expect("has one").once_written(|| tell.send(()).expect("is awaited"));
+    written.await.expect("is called");
+
+    let stands = house.disk.stands.lock();
+    house.publish("/default/t", "two").await.expect("is answered without the disk");
+    // Until no timer would give the topic another turn.
+    while !handle.vitals().are_at_rest(1) {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    drop(stands);
+    let delivery = tokio::time::timeout(CALL_TIMEOUT, next(&mut stream)).await;
+    assert_eq!(payload(&delivery.expect("is delivered")), "two");
+}
+
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "the disk stands still meanwhile")]
+async fn a_dead_letter_between_async_topics_counts_once_it_is_written() {
+    let (house, source, letters) = (House::open().await, "/default/t", "/default/t-dlq");
+    house.create(source, Some(Intent::TaskQueue)).await;
+    for name in [source, letters] {
+        let set = TopicOverrides { wal_sync_mode: Some(WalSyncMode::Async), ..Default::default() };
+        house.propose(ConfigureTopic { topic: topic(name), set, clear: Vec::new() }).await;
+    }
+    let policy = FailurePolicy {
+        max_redelivery_count: 0,
+        poison_policy: PoisonPolicy::DeadLetter,
+        dead_letter_topic: Some(topic(letters)),
+        ..FailurePolicy::default()
+    };
+    let subscription = SubscriptionName::parse("s").expect("well formed");
+    house
+        .propose(SetFailurePolicy { topic: topic(source), subscription, policy, by_hand: true })
+        .await;
+    let (mut jobs, mut failed) =
+        (house.consume(source, "c").await, house.consume(letters, "c").await);
+    house.publish(source, "poison").await.expect("is stored");
+    next(&mut jobs).await;
+
+    let letter = house.disk.letter.get_or_init(Notify::new);
+    let stands = house.disk.stands.lock();
+    house.nack(source, 0, "broken").await;
+    letter.notified().await;
+    let handle = house.parts.topics.get(&topic(source)).await.expect("is served");
+    // A turn takes in what the log has answered only after its requests.
+    for _ in 0..2 {
+        let described = handle.describe().await.expect("is described");
+        assert_eq!(described.subscriptions[0].backlog, 1, "its copy is not written");
+    }
+    drop(stands);
+    let delivery = tokio::time::timeout(CALL_TIMEOUT, next(&mut failed)).await;
+    assert_eq!(payload(&delivery.expect("is delivered")), "poison");
+}

@@ -1,0 +1,232 @@
+//! Topics that expire while clients use them, in a whole broker that is asked without a network. Hours
+//! pass as an argument.
+
+use crate::tests::messages::LocalMessages;
+use crate::broker::Broker;
+use crate::parts::Parts;
+use crate::options::BrokerOptions;
+use danube_broker_api::rpc::Rpc;
+use danube_core::name::ProducerName;
+use danube_core::ownership::Drain;
+use danube_core::{Delivery, FaultKind, ProducerId, Tick, TopicName};
+use danube_wire::proto::danube as proto;
+use danube_wire::proto::danube::consumer_service_server::ConsumerService;
+use danube_wire::proto::danube::discovery_server::Discovery;
+use danube_wire::proto::danube::producer_service_server::ProducerService;
+use futures::StreamExt;
+use futures::stream;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tonic::Request;
+
+const HOUR_MS: u64 = 3_600_000;
+/// Long enough for any machine; reached only when something never comes.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Topics that a template makes.
+const TOPICS: usize = 2_000;
+/// How many are made at a time.
+const AT_ONCE: usize = 200;
+const PUBLISHERS: usize = 4;
+/// Messages of each publisher.
+const MESSAGES: usize = 200;
+
+/// A broker with a template whose topics expire after an hour, and a clock that is moved.
+struct House {
+    broker: Broker,
+    parts: Arc<Parts>,
+    now: Tick,
+}
+
+impl House {
+    async fn open(dir: &Path) -> House {
+        let options = BrokerOptions { auto_create_topics: false, ..BrokerOptions::local(dir) };
+        let broker = Broker::start(options, |_| {}).await.expect("starts");
+        let parts = broker.parts();
+        parts.expire_all("/default/agents/**", HOUR_MS).await;
+        House { broker, parts, now: Tick(0) }
+    }
+
+    /// Lets more than an hour pass, and looks: what nobody needs is unloaded, and what was goes.
+    async fn hours_pass(&mut self) {
+        self.now = self.now.after_ms(2 * HOUR_MS);
+        self.parts.topics.unload_idle(self.now);
+        self.parts.topics.expire(self.now).await;
+        // The clients' turn; nothing here may have had to wait.
+        tokio::task::yield_now().await;
+    }
+
+    /// What a topic does by itself once its last timer has run out.
+    async fn unload(&self, name: &TopicName) {
+        let id = self.parts.catalog.view().topic(name).expect("made").id;
+        self.parts.topics.drain(id, Drain::Unload).await;
+    }
+
+    async fn stop(self) {
+        drop(self.parts);
+        self.broker.stop().await.expect("stops");
+    }
+}
+
+fn agent(number: usize) -> TopicName {
+    TopicName::parse(&format!("/default/agents/emea/a-{number}")).expect("well formed")
+}
+
+/// Publishes until it is accepted.
+async fn publish(parts: &Arc<Parts>, name: &TopicName) {
+    loop {
+        let published = async {
+            let handle = parts.topics.get_or_create(name, Delivery::NonReliable).await?;
+            let id = ProducerId::derive(handle.identity().id, "p");
+            let record = danube_wire::record::encode(id, &proto::StreamMessage::default());
+            let producer = ProducerName::parse("p").expect("well formed");
+            handle.publish(id, producer, &[record]).await
+        };
+        match published.await {
+            Ok(_) => return,
+            Err(fault) => assert_eq!(fault.kind, FaultKind::Retry, "{fault}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn thousands_of_topics_expire_and_no_message_is_lost() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut house = House::open(dir.path()).await;
+    let parts = Arc::clone(&house.parts);
+    let made = stream::iter(0..TOPICS).map(|number| {
+        let parts = Arc::clone(&parts);
+        async move { parts.topics.get_or_make(&agent(number)).await.map(|_| ()) }
+    });
+    let made: Vec<_> = made.buffer_unordered(AT_ONCE).collect().await;
+    assert!(made.iter().all(Result::is_ok));
+    house.hours_pass().await;
+
+    let mut publishers = JoinSet::new();
+    for publisher in 0..PUBLISHERS {
+        let parts = Arc::clone(&parts);
+        publishers.spawn(async move {
+            let topics = (0..MESSAGES).map(|message| (message * 37 + publisher * 11) % TOPICS);
+            let mut accepted = Vec::with_capacity(MESSAGES);
+            for number in topics {
+                publish(&parts, &agent(number)).await;
+                accepted.push(number);
+            }
+            accepted
+        });
+    }
+    let mut accepted: BTreeMap<TopicName, u64> = BTreeMap::new();
+    while !publishers.is_empty() {
+        house.hours_pass().await;
+        while let Some(ended) = publishers.try_join_next() {
+            for number in ended.expect("a publisher comes to its end") {
+                *accepted.entry(agent(number)).or_default() += 1;
+            }
+        }
+    }
+    let kept = || -> BTreeMap<TopicName, u64> {
+        let view = parts.catalog.view();
+        let messages = view.topics().map(|(name, topic)| {
+            let bounds = parts.store.topic(topic.id, topic.epoch).bounds();
+            (name.clone(), bounds.next.0 - bounds.start.0)
+        });
+        messages.collect()
+    };
+    let gone = async {
+        while kept() != accepted {
+            house.hours_pass().await;
+        }
+    };
+    let is_so = tokio::time::timeout(PATIENCE, gone).await.is_ok();
+    assert!(is_so, "{:?} instead of {accepted:?}", kept());
+    assert!(accepted.len() < TOPICS / 2, "most of them are gone");
+    drop(parts);
+    house.stop().await;
+}
+
+/// What the official clients do, in their order.
+struct Client {
+    rpc: Rpc,
+    topic: String,
+}
+
+impl Client {
+    async fn publish(&self) {
+        let request = proto::ProducerRequest {
+            topic_name: self.topic.clone(),
+            producer_name: "p".into(),
+            ..Default::default()
+        };
+        let created = self.rpc.create_producer(Request::new(request)).await.expect("attached");
+        let producer_id = created.into_inner().producer_id;
+        let id = proto::MsgId { producer_id, topic_name: self.topic.clone(), ..Default::default() };
+        let message = proto::StreamMessage {
+            msg_id: Some(id),
+            producer_name: "p".into(),
+            ..Default::default()
+        };
+        self.rpc.send_message(Request::new(message)).await.expect("published");
+    }
+
+    async fn subscribe(&self, subscription: &str) -> danube_broker_topics::topic::ConsumerStream {
+        let request = proto::TopicLookupRequest { request_id: 0, topic: self.topic.clone() };
+        let found = self.rpc.topic_partitions(Request::new(request)).await.expect("answered");
+        assert_eq!(found.into_inner().partitions, [self.topic.as_str()]);
+        let request = proto::ConsumerRequest {
+            topic_name: self.topic.clone(),
+            consumer_name: "c".into(),
+            subscription: subscription.into(),
+            ..Default::default()
+        };
+        let attached = self.rpc.subscribe(Request::new(request)).await.expect("attached");
+        let consumer_id = attached.into_inner().consumer_id;
+        let request = proto::ReceiveRequest { request_id: 0, consumer_id };
+        self.rpc.receive_messages(Request::new(request)).await.expect("opened").into_inner().here()
+    }
+
+    async fn ack(&self, subscription: &str, topic_offset: u64) {
+        let id =
+            proto::MsgId { topic_name: self.topic.clone(), topic_offset, ..Default::default() };
+        let request = proto::AckRequest {
+            request_id: 0,
+            msg_id: Some(id),
+            subscription_name: subscription.into(),
+        };
+        self.rpc.ack(Request::new(request)).await.expect("acknowledged");
+    }
+}
+
+#[tokio::test]
+async fn a_queue_is_made_by_its_first_use_and_goes_when_it_is_idle_and_finished() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut house = House::open(dir.path()).await;
+    let name = agent(0);
+    let is_there = |house: &House| house.parts.catalog.view().topic(&name).is_some();
+    let client = Client { rpc: house.parts.rpc(), topic: name.to_string() };
+    let mut stream = client.subscribe("s").await;
+    house.hours_pass().await;
+    house.hours_pass().await;
+    assert!(is_there(&house), "a consumer is connected");
+    client.publish().await;
+    let offset = stream.next().await.expect("a message").expect("a message").offset();
+    drop(stream);
+    house.unload(&name).await;
+    house.hours_pass().await;
+    assert!(is_there(&house), "a message is not finished");
+    client.ack("s", offset.0).await;
+    house.unload(&name).await;
+    house.hours_pass().await;
+    assert!(!is_there(&house), "it is finished, and nobody uses it");
+
+    // Whoever had a subscription misses nothing that came while there was none.
+    client.publish().await;
+    for subscription in ["s", "t"] {
+        let mut stream = client.subscribe(subscription).await;
+        let again = stream.next().await.expect("a message").expect("a message");
+        assert_eq!(again.offset().0, 0, "{subscription}");
+    }
+    drop(client);
+    house.stop().await;
+}

@@ -1,0 +1,18 @@
+//! Test helper that unwraps the local stream of a consumer.
+
+use danube_broker_cluster::gateway::relay::Messages;
+use danube_broker_topics::topic::ConsumerStream;
+
+pub(super) trait LocalMessages {
+    /// Returns the consumer's stream on a standalone broker.
+    fn here(self) -> ConsumerStream;
+}
+
+impl LocalMessages for Messages {
+    fn here(self) -> ConsumerStream {
+        match self {
+            Messages::Here(stream) => stream,
+            Messages::There(_) => panic!("the stream is relayed from another broker"),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The one client for calls to other brokers: the RPCs of `peer.proto`, and forwarded client calls.
+
+mod links;
+pub(crate) mod tunnel;
+
+pub use links::Links;
+
+use bytes::Bytes;
+use danube_broker_node::CatalogClient;
+use danube_broker_topics::cluster_hooks::RemotePublisher;
+use danube_core::{Fault, NodeId};
+use danube_wire::connect::Channel;
+use danube_wire::limit::REQUEST_LEN_MAX;
+use danube_wire::peer::peer_client::PeerClient;
+use danube_wire::peer::{Copies, not_here};
+use danube_wire::unary::{Client, Outgoing};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response, Status, Streaming};
+use tunnel::Tunnel;
+
+/// Timeout of an RPC that a broker makes on its own behalf.
+const RPC_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest answer that is handed on, in bytes.
+const ANSWER_LEN_MAX: usize = 4 * REQUEST_LEN_MAX;
+
+/// Calls the other brokers of the cluster.
+pub struct Peers {
+    catalog: CatalogClient,
+    /// `None` on a standalone broker, where every call fails.
+    links: Option<Arc<Links>>,
+    /// Open tunnels, by the URL of the other broker.
+    tunnels: Mutex<HashMap<String, Arc<Tunnel>>>,
+}
+
+impl Peers {
+    pub fn new(catalog: CatalogClient, links: Option<Arc<Links>>) -> Peers {
+        Peers { catalog, links, tunnels: Mutex::default() }
+    }
+
+    /// Makes an RPC to the broker `to`. It fails as soon as the catalog marks that broker unreachable.
+    ///
+    /// # Errors
+    /// `Retry`, with that broker's error or the reason why it did not respond.
+    pub(crate) async fn call<T, F>(&self, to: NodeId, rpc: impl FnOnce(PeerClient) -> F) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let url = self.catalog.view().broker(to).map(|broker| broker.at.broker.clone());
+        let url = url.filter(|_| self.links.is_some());
+        let url = url.ok_or_else(|| Fault::retry(format!("the address of broker {to} is unknown")))?;
+        let response = async { rpc(self.rpc_client(&url).await?).await };
+        let unreachable = self.catalog.until(|view| view.broker(to).is_none_or(|broker| broker.away_since.is_some()));
+        let why = tokio::select! {
+            biased;
+            () = unreachable => "is unreachable".to_owned(),
+            response = tokio::time::timeout(RPC_TIMEOUT, response) => match response {
+                Ok(Ok(response)) => return Ok(response.into_inner()),
+                Ok(Err(status)) => format!("refused the request: {}", status.message()),
+                Err(_) => format!("did not respond within {} s", RPC_TIMEOUT.as_secs()),
+            },
+        };
+        Err(Fault::retry(format!("broker {to} {why}")))
+    }
+
+    /// Forwards a client's unary call to the broker at `url`, through the tunnel if the method uses it.
+    pub(crate) async fn forward(&self, url: &str, path: &'static str, request: Request<Box<dyn Outgoing>>) -> Result<Response<Bytes>, Status> {
+        if tunnel::takes(path, self.catalog.view().level()) {
+            return Tunnel::to(self, url).await?.forward(path, request).await;
+        }
+        self.raw_client(url).await?.forward(path, request).await
+    }
+
+    /// Forwards a client's server-streaming call to the broker at `url`.
+    pub(crate) async fn forward_stream(&self, url: &str, path: &'static str, request: Request<Box<dyn Outgoing>>) -> Result<Streaming<Bytes>, Status> {
+        Ok(self.raw_client(url).await?.forward_stream(path, request).await?.into_inner())
+    }
+
+    /// Returns the connection to the broker at `url`, or why there is none.
+    pub(crate) async fn channel(&self, url: &str) -> Result<Channel, String> {
+        let links = self.links.as_ref().ok_or("this broker is standalone")?;
+        links.to(url).await.map_err(|failed| failed.error.to_string())
+    }
+
+    async fn rpc_client(&self, url: &str) -> Result<PeerClient, Status> {
+        let channel = self.channel(url).await.map_err(|why| lost(&why))?;
+        Ok(PeerClient::new(channel).max_decoding_message_size(ANSWER_LEN_MAX))
+    }
+
+    async fn raw_client(&self, url: &str) -> Result<Client, Status> {
+        let channel = self.channel(url).await.map_err(|why| lost(&why))?;
+        Ok(Client::new(channel).max_decoding_message_size(ANSWER_LEN_MAX))
+    }
+}
+
+impl RemotePublisher for Peers {
+    fn publish(&self, owner: NodeId, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {
+        let published = self.call(owner, |mut peer| async move { peer.publish(copies).await });
+        published.map(|result| result.map(drop)).boxed()
+    }
+}
+
+/// The status of a call that nobody answered.
+pub(crate) fn lost(why: &str) -> Status {
+    let mut status =
+        Status::unavailable(format!("the broker that serves the topic is away: {why}"));
+    not_here(status.metadata_mut());
+    status
+}

@@ -1,0 +1,91 @@
+//! Connections between brokers: how this one makes them, and whom it takes for a broker.
+//!
+//! What this leaves to others: what a certificate and an introduction must be (`danube_keys::BrokerTrust`).
+//!
+//! Law: in a secured cluster both ends show the certificate that they have at that moment.
+
+use danube_broker_telemetry::Clock;
+use danube_broker_access::{BrokerAuth, SecurityOptions};
+use danube_wire::connect::peer::PeerConnectError;
+use axum::http::HeaderMap;
+use danube_core::{Fault, FaultKind};
+use danube_keys::{BrokerTrust, Certificate, NoBroker, TlsServer};
+use danube_wire::connect::{Channel, ConnectError, Connector, Credentials};
+use danube_wire::peer::HANDED_ON;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long another broker may take to accept a connection: it is near, or away.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often an idle connection to another broker is probed.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// One connection to each address of another broker.
+pub struct Links {
+    connector: Connector,
+    /// Provides the client certificate in a secured cluster.
+tls: Option<TlsServer>,
+auth: Arc<BrokerAuth>,
+    made: Mutex<HashMap<String, Link>>,
+}
+
+/// A channel connects again by itself, but always with the certificate that it was made with.
+struct Link {
+    channel: Channel,
+    shown: Option<Arc<Certificate>>,
+}
+
+impl Links {
+    /// # Errors
+    /// A sentence: the others would not take this broker for one.
+    pub fn new(security: &SecurityOptions, host: String) -> Result<Links, String> {
+let (credentials, introduction, secured) = match (&security.tls, &security.tokens, &security.authority) {
+            (None, None, _) => (Credentials::default(), host, None),
+            (Some(tls), Some(key), Some(path)) => {
+                let unreadable = |why: String| format!("cannot read {}: {why}", path.display());
+                let ca = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
+                let trust = BrokerTrust::new(&ca, key.clone()).map_err(|error| unreadable(error.to_string()))?;
+                trust.check_own(&tls.shown(), &host, Clock::wall()).map_err(|why| {
+                    format!("other brokers would not take this one for `{host}`: {why}; give it another (--tls-cert)")
+                })?;
+                let credentials = Credentials { tls: true, ca: Some(ca), ..Credentials::default() };
+                (credentials, trust.introduction(&host), Some((tls.clone(), trust)))
+            }
+            _ => return Err("brokers of a secured cluster know each other by their authority; name it with --ca-cert".to_owned()),
+        };
+        let introduction = Some(
+            introduction.parse().map(Arc::new).map_err(|_| "--advertised-addr names no host")?,
+        );
+        let connector = Connector {
+            client: "danube-broker",
+            credentials,
+            connect_timeout: CONNECT_TIMEOUT,
+            keep_alive: KEEP_ALIVE,
+            introduction,
+        };
+        let (tls, trust) = secured.unzip();
+Ok(Links { connector, tls, auth: Arc::new(BrokerAuth::new(trust)), made: Mutex::default() })
+}
+
+/// Returns the check for calls from other brokers.
+pub fn auth(&self) -> &Arc<BrokerAuth> { &self.auth }
+
+    /// The way to `address`. It is served by the runtime that asks for it first.
+    pub(crate) async fn to(&self, address: &str) -> Result<Channel, PeerConnectError> {
+        let shown = self.tls.as_ref().map(TlsServer::shown);
+        let is_current =
+            |link: &&Link| link.shown.as_ref().map(Arc::as_ptr) == shown.as_ref().map(Arc::as_ptr);
+        if let Some(link) = self.made.lock().get(address).filter(is_current) {
+            return Ok(link.channel.clone());
+        }
+        let mut connector = self.connector.clone();
+        connector.credentials.identity = shown.as_deref().map(Certificate::identity);
+        let channel = connector.connect_to_peer(address).await?;
+        self.made.lock().insert(address.to_owned(), Link { channel: channel.clone(), shown });
+        Ok(channel)
+    }
+
+}
+

@@ -1,0 +1,62 @@
+//! Opens a native session at another broker on behalf of a client.
+//!
+//! The client's token goes along, so the other broker authorizes the client and applies its quotas.
+
+use crate::gateway::{Gateway, Place, carried};
+use danube_broker_access::guard;
+use danube_catalog::access::Permission;
+use danube_core::TopicName;
+use danube_wire::limit::REQUEST_LEN_MAX;
+use danube_wire::stream::{self, BrokerFrame, ClientFrame};
+use futures::Stream;
+use std::time::Duration;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Streaming};
+
+const PATH: &str = "/danube.stream.v1.Stream/Session";
+/// How long the other broker may take to accept a session.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The headers and the connection of a client's call.
+pub struct ClientCall {
+    pub metadata: MetadataMap,
+    pub extensions: Extensions,
+}
+
+impl ClientCall {
+    /// Returns the URL of the other broker that serves `topic`. `None` means that this broker answers: it
+    /// serves the topic, or it refuses the client.
+    pub fn remote_owner(
+        &self,
+        gateway: &Gateway,
+        topic: &str,
+        permission: Permission,
+    ) -> Option<String> {
+        if !gateway.catalog.in_cluster() { return None; }
+        let (topic, view) = (TopicName::parse(topic).ok()?, gateway.catalog.view());
+        let Place::There(_, url) = Place::of(gateway, &view, &topic, PATH) else { return None };
+        let call = (&self.metadata, &self.extensions);
+        guard::may_ask(&gateway.access, &view, call, permission, &topic).then_some(url)
+    }
+
+    /// Opens a session at `url` that sends `frames`.
+    ///
+    /// # Errors
+    /// Why that broker is unreachable or refuses.
+    pub async fn open_session(
+        &self,
+        gateway: &Gateway,
+        url: &str,
+        frames: impl Stream<Item = ClientFrame> + Send + 'static,
+    ) -> Result<Streaming<BrokerFrame>, String> {
+        let mut channel = gateway.peers.channel(url).await?;
+        let mut request = Request::new(frames);
+        *request.metadata_mut() = carried(&self.metadata, &self.extensions);
+        let opening = stream::open(&mut channel, request, REQUEST_LEN_MAX);
+        match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(status.message().to_owned()),
+            Err(_) => Err(format!("no response within {} s", OPEN_TIMEOUT.as_secs())),
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! A broker as a member of a cluster.
+//!
+//! [`Peers`] is the client and [`PeerService`] the server for calls between brokers, and Raft has a
+//! transport of its own on a separate port. The [`gateway`] forwards client calls to the broker that
+//! owns their topic. Background tasks move topics, detect dead brokers, fail their topics over, and
+//! balance load. Consensus is in `danube-meta`, and the catalog decides who owns which topic.
+//!
+//! A standalone broker opens no Raft port and starts none of these tasks.
+
+// They panic where stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+mod background;
+mod client;
+pub mod drain;
+mod failover;
+pub mod gateway;
+mod inspect;
+mod join;
+mod lease;
+mod load;
+mod lobby;
+mod options;
+mod peer_guard;
+mod raft_transport;
+mod recover;
+pub mod retired;
+mod server;
+mod storage_checks;
+mod transfer;
+pub mod watch;
+
+pub use client::{Links, Peers};
+pub use failover::Failovers;
+pub use inspect::Inspector;
+pub use join::{JoinError, Joining, new_node, register};
+pub use lease::Lease;
+pub use load::LoadManager;
+pub use options::{ClusterOptions, Recovery};
+pub use peer_guard::PeerGuard;
+pub use recover::SuffixRecovery;
+pub use server::PeerService;
+pub use storage_checks::StorageChecks;
+pub use transfer::Transfers;

@@ -1,0 +1,93 @@
+//! What is answered while a broker waits for its cluster: that it is alive, and what it waits for.
+//!
+//! Law: nobody hangs at a port that is open, and no connection stays here once the broker serves.
+
+use danube_broker_access::server;
+use danube_broker_access::connections::{Door, Seats};
+use danube_broker_access::health::Readiness;
+use danube_broker_access::BrowserGuard;
+
+use axum::extract::Request;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use danube_keys::TlsServer;
+use danube_meta::Waiting;
+use danube_wire::proto::danube_admin as proto;
+use danube_wire::unary;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::service::Routes;
+
+/// What `danube ctl` asks a new broker, to know whom to add.
+const STATUS: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
+
+/// Answers at the addresses of `doors`, until it is dropped.
+pub(crate) async fn serve(
+    doors: [&TcpListener; 2],
+    tls: Option<&TlsServer>, public_urls: &[String],
+    raft_addr: &str,
+    told: watch::Receiver<Option<Waiting>>,
+) -> std::io::Result<Infallible> {
+    let over = CancellationToken::new();
+    let _ends_connections = over.clone().drop_guard();
+    for door in doors {
+        let copy = rustix::io::dup(door)?;
+        let copy = TcpListener::from_std(copy.into())?;
+        let (ready, rest, raft) = (told.clone(), told.clone(), raft_addr.to_owned());
+        let (is_ready, services) = (Arc::new(|| false), Arc::new([]));
+        let health = Readiness { is_ready, services, stopping: over.clone() }.into_server();
+        let router = Routes::new(health)
+            .into_axum_router()
+            .route("/healthz", get(|| async { "ok\n" }))
+            .route("/readyz", get(move || async move { refuse_http(&ready) }))
+            .fallback(move |request: Request| answer(rest.clone(), raft.clone(), request));
+        let guard = BrowserGuard::new(door.local_addr()?).allowing(public_urls);
+        let router = guard.protect_grpc(router);
+        let tls = tls.map(TlsServer::config);
+        let door = Door::new(copy, &Seats::of_brokers(false), tls);
+        let over = over.clone().cancelled_owned();
+        tokio::spawn(async move {
+            let router = server().add_routes(Routes::from(router));
+            if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), over).await {
+                tracing::warn!(%error, "nobody is told that this broker waits");
+            }
+        });
+    }
+    std::future::pending().await
+}
+
+fn what(told: &watch::Receiver<Option<Waiting>>) -> String {
+    let waiting = told.borrow();
+    let what = waiting.as_ref().map_or("the catalog is being opened", |waiting| &waiting.what);
+    format!("this broker is starting: {what}")
+}
+
+fn refuse_http(told: &watch::Receiver<Option<Waiting>>) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", what(told))).into_response()
+}
+
+async fn answer(
+    told: watch::Receiver<Option<Waiting>>,
+    raft_addr: String,
+    request: Request,
+) -> Response {
+    let kind = request.headers().get(header::CONTENT_TYPE);
+    if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        return refuse_http(&told);
+    }
+    let node = told.borrow().as_ref().map(|waiting| waiting.node.0);
+    if let Some(self_node_id) = node.filter(|_| request.uri().path() == STATUS) {
+        let status = proto::ClusterStatusResponse { self_node_id, raft_addr, ..Default::default() };
+        let handler = unary::handler(move |_: tonic::Request<proto::Empty>| async move {
+            Ok(tonic::Response::new(status))
+        });
+        return unary::serve(Some(handler), request.map(Body::new), None).await.into_response();
+    }
+    Status::unavailable(what(&told)).into_http::<Body>().into_response()
+}

@@ -1,0 +1,109 @@
+//! How letters get from one broker to another: by gRPC, at a port of their own.
+//!
+//! All of this runs on the thread of the consensus, so that no message traffic delays it.
+//!
+//! Law: where tokens are asked for, nobody without the cluster's secret has a word in its catalog.
+
+use crate::client::Links;
+use crate::peer_guard::PeerGuard;
+use danube_broker_access::server;
+use danube_wire::connect::peer::is_connection_refused;
+use danube_wire::peer::peer_client::PeerClient;
+use danube_wire::peer::peer_server::Peer;
+use danube_broker_access::connections::{Door, Seats};
+use danube_broker_access::BrowserGuard;
+use axum::extract::Request;
+use axum::response::IntoResponse;
+use axum::routing::post;
+use danube_core::Fault;
+use danube_keys::TlsServer;
+use danube_meta::{Peers, Pending, Post, Unsent};
+use danube_wire::connect::{Cause, ConnectError};
+use danube_wire::peer::{JsonBody, PEER_MESSAGE_LEN_MAX};
+use danube_wire::status::to_status;
+use danube_wire::unary::{self, Client, Message};
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tonic::{Code, Status};
+
+/// The way to other brokers.
+pub(crate) struct RaftTransport(pub(crate) Arc<Links>);
+
+
+impl Peers for RaftTransport {
+    fn send(&self, address: &str, letter: Vec<u8>) -> Pending<Result<Vec<u8>, Unsent>> {
+        let (links, address) = (Arc::clone(&self.0), address.to_owned());
+        Box::pin(async move {
+            let channel = links.to(&address).await.map_err(|failed| match failed.error {
+                ConnectError::Untrusted { why, .. } => stranger(&address, &why),
+                error => unsent(&address, error.to_string(), failed.is_refused),
+            })?;
+            let mut client = PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_LEN_MAX);
+            let answer = client.ask(JsonBody { body: letter.into() }).await;
+            let answer = answer.map_err(|status| match Cause::of(&status) {
+                _ if status.code() == Code::Unauthenticated => stranger(&address, status.message()),
+                Cause::Untrusted(why) => stranger(&address, &why),
+                Cause::Broken(why) => unsent(&address, why, is_connection_refused(&status)),
+            })?;
+            Ok(answer.into_inner().body.into())
+        })
+    }
+}
+
+fn unsent(address: &str, why: String, is_refused: bool) -> Unsent {
+    Unsent { is_refused, why: format!("the broker at {address} does not answer: {why}") }
+}
+
+fn stranger(address: &str, why: &str) -> Unsent {
+    // What follows the reason is advice for clients.
+    let why = why.split_once(';').map_or(why, |(why, _)| why);
+    let why = format!(
+        "this broker and the one at {address} do not trust each other ({why}); start all with the same --auth-mode, and the same \
+         DANUBE_CLUSTER_SECRET or authority and secret of tokens"
+    );
+    Unsent { is_refused: false, why }
+}
+
+/// Takes in what others ask.
+pub(crate) fn serve(
+    listener: TcpListener,
+    tls: Option<TlsServer>,
+    guard: PeerGuard,
+) -> std::io::Result<Box<dyn FnOnce(Post) -> Pending<()> + Send>> {
+    let listener = listener.into_std()?;
+    Ok(Box::new(move |desk| Box::pin(run(listener, tls, guard, desk))))
+}
+
+
+async fn run(listener: std::net::TcpListener, tls: Option<TlsServer>, guard: PeerGuard, desk: Post) {
+    // From here on it belongs to the runtime of this thread.
+    let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
+    let (listener, address) = match bound {
+        Ok(bound) => bound,
+        Err(error) => return tracing::error!(%error, "other brokers cannot connect"),
+    };
+    let router = guard.protect(RaftService(desk));
+let router = BrowserGuard::new(address).protect_grpc(router);
+    let door = Door::new(
+        listener,
+        &Seats::of_brokers(tls.is_some()),
+        tls.as_ref().map(TlsServer::mutual_config),
+    );
+    let serving = server().add_routes(Routes::from(router)).serve_with_incoming(door.stream());
+    if let Err(error) = serving.await {
+        tracing::error!(%error, "other brokers are not served any more");
+    }
+}
+
+/// The peer service of the Raft port, which has only `Ask`.
+struct RaftService(Post);
+
+#[tonic::async_trait]
+impl Peer for RaftService {
+    async fn ask(&self, request: tonic::Request<JsonBody>) -> Result<tonic::Response<JsonBody>, Status> {
+        let response = self.0.answer(&request.get_ref().body).await;
+        Ok(tonic::Response::new(JsonBody { body: response.into() }))
+    }
+}

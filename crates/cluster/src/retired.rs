@@ -1,0 +1,59 @@
+//! What brokers that were removed have left in the shared store: it is marked at their removal, and the leader deletes it later.
+//!
+//! Law: nothing goes of a broker that the catalog knows.
+
+use danube_broker_node::storage;
+use danube_broker_node::CatalogClient;
+use danube_catalog::Storage;
+use danube_core::NodeId;
+use danube_tier::Store;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+/// Pause between two looks.
+const LOOK: Duration = Duration::from_mins(10);
+/// How long whoever removes a broker waits for the store.
+const MARK_TIMEOUT: Duration = Duration::from_secs(3);
+
+type Failed = Box<dyn std::error::Error + Send + Sync>;
+
+fn store_of(storage: &Storage, broker: NodeId) -> Result<Store, Failed> {
+    Ok(storage::place(storage, broker)?.open()?)
+}
+
+/// Marks the log of a broker that was just removed; where it stays instead, a sentence that says so.
+pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
+    let storage = catalog.view().storage()?.clone();
+    let marked =
+        async { Ok::<_, Failed>(danube_tier::retire(&store_of(&storage, broker)?).await?) };
+    let marked = tokio::time::timeout(MARK_TIMEOUT, marked).await;
+    let why = marked.unwrap_or_else(|late| Err(late.into())).err()?;
+    Some(format!("what it has in the shared store stays until somebody deletes it: {why}"))
+}
+
+/// Deletes them whenever this broker leads; never ends.
+pub async fn run(catalog: CatalogClient) {
+    loop {
+        tokio::time::sleep(LOOK).await;
+        if catalog.meta().stats().leads
+            && let Err(why) = delete(&catalog).await
+        {
+            tracing::warn!(%why, "the logs of brokers that were removed cannot be deleted yet");
+        }
+    }
+}
+
+async fn delete(catalog: &CatalogClient) -> Result<(), Failed> {
+    let view = catalog.view();
+    let Some(storage) = view.storage() else { return Ok(()) };
+    let prefixes = danube_tier::prefixes(&store_of(storage, NodeId::ALONE)?).await?;
+    let brokers = storage::brokers(&prefixes).into_iter().chain([NodeId::ALONE]);
+    for broker in brokers.filter(|broker| view.broker(*broker).is_none()) {
+        let store = store_of(storage, broker)?;
+        let objects = danube_tier::delete_retired(&store, SystemTime::now()).await?;
+        if objects > 0 {
+            tracing::info!(%broker, objects, "the log of a broker that was removed is deleted");
+        }
+    }
+    Ok(())
+}

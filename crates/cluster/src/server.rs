@@ -1,0 +1,81 @@
+//! Serves the RPCs of `peer.proto` on the client port. The Raft RPC has a port of its own.
+
+mod tunnel;
+
+use crate::inspect::Inspector;
+use crate::load::LoadManager;
+use crate::peer_guard::PeerGuard;
+use crate::storage_checks::StorageChecks;
+use crate::transfer::Transfers;
+use danube_broker_topics::Topics;
+use danube_core::Fault;
+use danube_wire::peer::peer_server::Peer;
+use danube_wire::peer::{Copies, Empty, InspectRequest, InspectResponse, JsonBody, LogPart, PartTaken, Tunnelled};
+use danube_wire::proto::danube::consumer_service_server::ConsumerService;
+use danube_wire::proto::danube::producer_service_server::ProducerService;
+use danube_wire::status::to_status;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The parts of a broker that answer other brokers.
+pub struct PeerService<S> {
+    pub topics: Arc<Topics>,
+    pub transfers: Arc<Transfers>,
+    pub load: Arc<LoadManager>,
+    pub inspector: Arc<Inspector>,
+    pub storage_checks: Arc<StorageChecks>,
+    /// Serves the client calls that arrive through a tunnel.
+    pub clients: S,
+    /// Ends the tunnels when it is cancelled.
+    pub stopping: CancellationToken,
+}
+
+impl<S: ProducerService + ConsumerService + Clone> PeerService<S> {
+    /// Returns the routes of the service, which only callers that pass `guard` reach.
+    pub fn into_router(self, guard: PeerGuard) -> axum::Router {
+        guard.protect(self)
+    }
+}
+
+#[tonic::async_trait]
+impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
+    async fn take(&self, request: Request<LogPart>) -> Result<Response<PartTaken>, Status> {
+        respond(self.transfers.take(request.into_inner()).await)
+    }
+
+    async fn publish(&self, request: Request<Copies>) -> Result<Response<Empty>, Status> {
+        respond(self.topics.publish_local_copies(request.into_inner()).await.map(|()| Empty {}))
+    }
+
+    async fn load(&self, _: Request<Empty>) -> Result<Response<JsonBody>, Status> {
+        respond(json(&self.load.measure()))
+    }
+
+    async fn away(&self, _: Request<Empty>) -> Result<Response<JsonBody>, Status> {
+        respond(self.storage_checks.offloaded_segments().and_then(|count| json(&count)))
+    }
+
+    async fn check_folders(&self, _: Request<Empty>) -> Result<Response<JsonBody>, Status> {
+        respond(self.storage_checks.unusable_folders().await.and_then(|folders| json(&folders)))
+    }
+
+    async fn inspect(&self, request: Request<InspectRequest>) -> Result<Response<InspectResponse>, Status> {
+        respond(self.inspector.tell(request.into_inner()).await)
+    }
+
+    async fn tunnel(&self, request: Request<Streaming<Tunnelled>>) -> Result<Response<BoxStream<Tunnelled>>, Status> {
+        let responses = tunnel::answers(self.clients.clone(), self.stopping.clone(), request);
+        Ok(Response::new(Box::pin(responses)))
+    }
+}
+
+fn respond<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(|fault| to_status(&fault))
+}
+
+fn json(value: &impl serde::Serialize) -> Result<JsonBody, Fault> {
+    let body = serde_json::to_vec(value).map_err(|error| Fault::internal(error.to_string()))?;
+    Ok(JsonBody { body: body.into() })
+}

@@ -1,0 +1,60 @@
+//! The owner's end of a tunnel: runs each multiplexed call as if the client had made it here.
+
+use crate::client::tunnel::{ACK, SEND, pack, unpack};
+use crate::gateway::Answer;
+use bytes::Bytes;
+use danube_wire::peer::{HANDED_ON, Tunnelled};
+use danube_wire::proto::danube::consumer_service_server::ConsumerService;
+use danube_wire::proto::danube::producer_service_server::ProducerService;
+use danube_wire::unary::{Message, Outgoing, decode};
+use futures::{Stream, StreamExt};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Status, Streaming};
+
+/// Calls of one tunnel that the owner works on at a time.
+const SERVED_MAX: usize = 16_384;
+
+pub(super) fn answers<S: ProducerService + ConsumerService + Clone>(rpc: S, stopping: CancellationToken,
+    calls: Request<Streaming<Tunnelled>>,
+) -> impl Stream<Item = Result<Tunnelled, Status>> + use<S> {
+    let (opened, extensions, calls) = calls.into_parts();
+    let introduction = opened
+        .get(HANDED_ON)
+        .map(|it| [HANDED_ON.as_bytes(), it.as_bytes()].map(Bytes::copy_from_slice));
+    let each = calls.take_until(stopping.cancelled_owned()).map(move |call| {
+        let (rpc, extensions, introduction) =
+            (rpc.clone(), extensions.clone(), introduction.clone());
+        async move {
+            let Tunnelled { number, text, mut metadata, body, .. } = call?;
+            metadata.extend(introduction.into_iter().flatten());
+            let request = Request::from_parts(unpack(&metadata), extensions, body);
+            let answer = match text.as_str() {
+                SEND => answer(request, |it| rpc.send_message(it)).await,
+                ACK => answer(request, |it| rpc.ack(it)).await,
+                _ => Err(Status::unimplemented("no such call goes through a tunnel")),
+            };
+            Ok(match answer {
+                Ok(body) => Tunnelled { number, body, ..Tunnelled::default() },
+                Err(status) => {
+                    let (text, metadata) = (status.message().to_owned(), pack(status.metadata()));
+                    Tunnelled {
+                        number,
+                        text,
+                        code: status.code().into(),
+                        metadata,
+                        body: Bytes::new(),
+                    }
+                }
+            })
+        }
+    });
+    each.buffer_unordered(SERVED_MAX)
+}
+
+async fn answer<'a, R: Message + Default, T: Message>(
+    request: Request<Bytes>,
+    method: impl FnOnce(Request<R>) -> Answer<'a, T>,
+) -> Result<Bytes, Status> {
+    let (metadata, extensions, body) = request.into_parts();
+    Ok(method(Request::from_parts(metadata, extensions, decode(body)?)).await?.get_ref().encoded())
+}

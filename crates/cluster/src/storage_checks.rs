@@ -1,0 +1,25 @@
+//! Checks of remote storage that need an answer from every broker.
+
+mod folders;
+mod offloaded;
+
+use crate::client::Peers;
+use danube_broker_node::CatalogClient;
+use danube_broker_node::storage::RemoteStorage;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Runs storage checks on this broker, and collects their results from the others.
+pub struct StorageChecks {
+    catalog: CatalogClient,
+    peers: Arc<Peers>,
+    storage: Arc<RemoteStorage>,
+    log_dir: PathBuf,
+    folders_passed: folders::LastPass,
+}
+
+impl StorageChecks {
+    pub fn new(catalog: CatalogClient, peers: Arc<Peers>, storage: Arc<RemoteStorage>, log_dir: PathBuf) -> StorageChecks {
+        StorageChecks { catalog, peers, storage, log_dir, folders_passed: Arc::default() }
+    }
+}

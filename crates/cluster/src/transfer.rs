@@ -1,0 +1,362 @@
+//! Topics go to another broker with all they have.
+//!
+//! Their owner sends what they have while it goes on to serve them; only for the last part nobody does, and calls wait. Then it
+//! releases the topic, which belongs to the other broker from that moment on. What this leaves to others: which topic goes
+//! where (the catalog), and what a log takes over (the store).
+//!
+//! Law: an owner serves its topic until the catalog says that another one has it. Whoever fails in between leaves the topic
+//! where it was. The next attempt goes on with what has arrived, and from its begin on no part of an earlier one is taken.
+
+use crate::background::blocking;
+use crate::client::Peers;
+use danube_broker_node::CatalogClient;
+use danube_broker_node::storage::wait_until_uploaded;
+use danube_broker_topics::cluster_hooks::TopicMover;
+use danube_core::Incarnation;
+use danube_store::Store;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+use danube_broker_telemetry::Clock;
+use danube_broker_topics::topic::retention;
+use danube_broker_topics::Topics;
+use bytes::Bytes;
+use danube_catalog::Topic;
+use danube_catalog::change::{HANDOVER_LEVEL, Handover, ReleaseTopic};
+use danube_core::{Delivery, Epoch, Fault, NodeId, Offset, TopicId, TopicName};
+use danube_store::{Copied, ReadError, TopicLog};
+use danube_wire::peer::{LogPart, PartTaken};
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Topics that move at a time.
+const MOVES_MAX: usize = 16;
+/// Bytes of a log that are sent at once: first, and at most. They double with each part, so that some pass a slow or lossy link.
+const PART_BYTES: [usize; 2] = [LAST_BYTES, 4 << 20];
+/// A topic stops for what is left once that is less, in bytes.
+const LAST_BYTES: usize = 256 << 10;
+/// Parts that are sent while a topic is served: whoever writes faster than that is stopped for the rest.
+const PARTS_MAX: usize = 10_000;
+/// Pauses before a move that failed is tried again: the first, and the longest.
+const AGAIN: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
+
+/// The topics of this broker that go or come.
+pub struct Transfers {
+catalog: CatalogClient,
+store: Arc<Store>,
+topics: Arc<Topics>,
+peers: Arc<Peers>,
+incarnation: Incarnation,
+stopping: CancellationToken,
+
+    /// Those that are to go.
+    going: Mutex<BTreeSet<TopicId>>,
+    
+    /// Those of which something has come. Whoever forgets a log decides so under this lock, by the catalog of that moment, so
+    /// that he never hits a newer copy.
+    coming: Mutex<HashMap<TopicId, Coming>>,
+    places: Semaphore,
+    attempts: AtomicU32,
+}
+
+/// The copy of a topic that is not this broker's yet.
+struct Coming {
+    log: TopicLog,
+    epoch: Epoch,
+    /// The one whose parts are taken; see [`LogPart::attempt`].
+    attempt: u64,
+    /// Whether it has nothing but whole parts of messages. Locked while a part is written.
+    may_go_on: Arc<tokio::sync::Mutex<bool>>,
+}
+
+
+
+
+
+/// An attempt to move a topic.
+struct Going<'a> {
+    transfers: &'a Transfers,
+    name: TopicName,
+    topic: Topic,
+    to: NodeId,
+    attempt: u64,
+    /// The offset that follows on what has arrived.
+    next: Offset,
+    part_bytes: usize,
+}
+
+
+
+impl Going<'_> {
+    /// The topic, if it is this broker's and is to be another one's.
+    fn of(transfers: &Transfers, id: TopicId) -> Option<Going<'_>> {
+        let view = transfers.catalog.view();
+        let (name, topic) = view.topic_by_id(id)?;
+        let to = topic.moving_to.filter(|_| topic.owner == transfers.catalog.node())?;
+        let (name, topic) = (name.clone(), topic.clone());
+        let (next, part_bytes) = (Offset(0), PART_BYTES[0]);
+        Some(Going { transfers, name, topic, to, attempt: 0, next, part_bytes })
+    }
+
+    /// Whether the catalog still has this very move.
+    fn is_pending(&self) -> bool {
+        let which = |it: &Going<'_>| (it.topic.epoch, it.topic.assigned_at, it.to);
+        Going::of(self.transfers, self.topic.id).is_some_and(|now| which(&now) == which(self))
+    }
+
+    async fn send(&mut self) -> Result<(), Fault> {
+        let (transfers, id) = (self.transfers, self.topic.id);
+        let keeps = self.topic.delivery == Delivery::Reliable;
+        let log = transfers.store.topic(id, self.topic.epoch);
+        if keeps {
+            transfers.topics.branch(id).await?;
+            let count = transfers.attempts.fetch_add(1, Ordering::Relaxed);
+            self.attempt = u64::from(transfers.incarnation.0) << 32 | u64::from(count);
+            self.next = self.part(LogPart { is_first: true, ..LogPart::default() }).await?;
+            self.rest(&log, true).await?;
+        }
+        if !self.is_pending() {
+            return Ok(());
+        }
+        let stopped = transfers.topics.suspend(id);
+        transfers.topics.assign(id, self.to).await;
+        if keeps {
+            self.rest(&log, false).await?;
+            let frames = log.copy_state().into();
+            self.part(LogPart { frames, is_last: true, ..LogPart::default() }).await?;
+        }
+        self.release().await;
+        drop(stopped);
+        transfers.topics.has_gone(id);
+        Ok(())
+    }
+
+    /// Sends what has not arrived. All of it, unless the topic `is_served`: then until little comes while a part is sent, or
+    /// whoever writes is too fast.
+    async fn rest(&mut self, log: &TopicLog, is_served: bool) -> Result<(), Fault> {
+        for parts in 1.. {
+            let bounds = log.bounds();
+            let from = self.next.max(bounds.start);
+            if from >= bounds.next {
+                break;
+            }
+            let Copied { frames, next } = copy(log, from, self.part_bytes).await?;
+            let len = frames.len();
+            if len > 0 {
+                self.part(LogPart { frames: frames.into(), ..LogPart::default() }).await?;
+            }
+            (self.next, self.part_bytes) = (next, PART_BYTES[1].min(2 * self.part_bytes));
+            let little_comes = next >= bounds.next && len <= LAST_BYTES;
+            if is_served && (little_comes || parts == PARTS_MAX) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The offset that follows on what the other broker has with it.
+    async fn part(&self, part: LogPart) -> Result<Offset, Fault> {
+        let Going { transfers, topic, to, attempt, .. } = self;
+        let epoch = topic.epoch.0.saturating_add(1);
+        let part = LogPart { topic: topic.id.0, epoch, attempt: *attempt, ..part };
+        transfers.peers.call(*to, |mut peer| async move { peer.take(part).await }).await.map(|taken| Offset(taken.next))
+    }
+
+    /// Gives the topic up. Nobody may use it before it is known whether the other broker has it.
+    async fn release(&self) {
+        let Going { transfers, name, topic, to, .. } = self;
+        let mut revisions = transfers.catalog.watch();
+        let handover = Handover { assigned_at: topic.assigned_at, incarnation: transfers.incarnation };
+        let handover = (transfers.catalog.view().level() >= HANDOVER_LEVEL).then_some(handover);
+        loop {
+            let release =
+                ReleaseTopic { topic: topic.id, epoch: topic.epoch, to: Some(*to), handover };
+            let Err(fault) = transfers.catalog.commit(release).await else { return };
+            if !self.is_pending() {
+                return;
+            }
+            tracing::warn!(topic = %name, %fault, "a topic waits until more than half of the brokers that vote are there");
+            let _ = timeout(AGAIN[0], revisions.changed()).await;
+        }
+    }
+}
+
+/// Reads about `bytes` of a log, for another one.
+pub(crate) async fn copy(log: &TopicLog, from: Offset, bytes: usize) -> Result<Copied, Fault> {
+    let (tell, told) = oneshot::channel();
+    log.copy(from, bytes, move |copied: Result<_, ReadError>| drop(tell.send(copied)));
+    let copied = told.await.map_err(|_| Fault::retry("the log is closing"))?;
+    Ok(copied?)
+}
+
+/// Adds what was copied of another log.
+pub(crate) async fn paste(log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
+    let log = log.clone();
+    blocking(move || log.take(&frames)).await?.map_err(|error| Fault::retry(error.to_string()))
+}
+
+
+
+
+
+impl TopicMover for Transfers {
+fn start_sending(self: Arc<Self>, id: TopicId) { self.send(id); }
+
+fn finish_receiving(&self, id: TopicId) { self.coming.lock().remove(&id); }
+
+fn forget_foreign(&self, id: TopicId) -> BoxFuture<'_, Result<(), Fault>> { self.forget_foreign_log(id).boxed() }
+}
+
+impl Transfers {
+pub fn new(catalog: CatalogClient, store: Arc<Store>, topics: Arc<Topics>, peers: Arc<Peers>, incarnation: Incarnation, stopping: CancellationToken) -> Transfers {
+Transfers { catalog, store, topics, peers, incarnation, stopping, going: Mutex::default(), coming: Mutex::default(), places: Semaphore::new(MOVES_MAX), attempts: AtomicU32::new(1) }
+}
+
+/// Sees to it that a topic which is to move does so, whatever fails meanwhile.
+fn send(self: &Arc<Self>, id: TopicId) {
+    if !self.going.lock().insert(id) {
+        return;
+    }
+    let transfers = Arc::clone(self); tokio::spawn(async move { let stopping = transfers.stopping.clone();
+        tokio::select! {
+            () = stopping.cancelled() => {}
+            () = transfers.keep_sending(id) => {}
+        } transfers.going.lock().remove(&id);
+        // It may have been sent on again while this was about to end.
+        if !stopping.is_cancelled() && Going::of(&transfers, id).is_some() {
+            transfers.send(id);
+        }
+    });
+}
+
+async fn keep_sending(self: &Arc<Self>, id: TopicId) {
+    let mut revisions = self.catalog.watch();
+    let (mut pause, mut furthest) = (AGAIN[0], Offset(0));
+    loop {
+        let Some(mut going) = Going::of(self, id) else { return };
+        let Ok(_place) = self.places.acquire().await else { return };
+        match going.send().await {
+            Ok(()) => pause = AGAIN[0],
+            Err(fault) => {
+                if going.next > furthest {
+                    (pause, furthest) = (AGAIN[0], going.next);
+                }
+                let Going { name, to, .. } = &going;
+                tracing::warn!(topic = %name, %to, %fault, "a topic cannot move yet; it is tried again");
+                // Somebody may call it off.
+                let until = Instant::now() + pause;
+                while let Ok(Ok(())) = timeout_at(until, revisions.changed()).await {
+                    if !going.is_pending() {
+                        break;
+                    }
+                }
+                pause = (pause * 2).min(AGAIN[1]);
+            }
+        }
+    }
+}
+
+/// The first offset that is worth a copy: a topic that drops what is finished needs nothing below its cursors.
+pub(crate) fn first_needed(&self, log: &TopicLog) -> Offset {
+    let (view, start) = (self.catalog.view(), log.bounds().start);
+    let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
+    let cursors = topic.subscriptions.values().map(|it| log.subscription(it.id, it.start).cursor());
+    let drops = retention(&self.catalog.settings(&view, name, topic), log, true).drop_finished;
+    cursors.min().filter(|_| drops).map_or(start, |cursor| cursor.max(start))
+}
+
+/// Takes what another broker sends of its topic.
+pub(crate) async fn take(&self, part: LogPart) -> Result<PartTaken, Fault> {
+    let (id, node) = (TopicId(part.topic), self.catalog.node());
+    let taken = |log: &TopicLog| PartTaken { next: log.bounds().next.0 };
+    if part.is_first {
+        // Who sends may have slept since the topic was his.
+        self.catalog.meta().catch_up().await?;
+        let comes = |topic: &Topic| {
+            topic.moving_to == Some(node) && topic.epoch.0.saturating_add(1) == part.epoch
+        };
+        return self.begin(id, part.attempt, comes).map(|log| taken(&log));
+    }
+    let coming = self.coming.lock().get(&id).and_then(|it| {
+        let is_meant = (it.epoch.0, it.attempt) == (part.epoch, part.attempt);
+        let writing = is_meant.then(|| Arc::clone(&it.may_go_on).try_lock_owned());
+        Some((it.log.clone(), writing?.ok()?))
+    });
+    let view = self.catalog.view();
+    // During a failover the log that comes is the copy from the store.
+    let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
+    let (Some((log, mut may_go_on)), Some((_, topic))) = (coming, topic) else {
+        return Err(Fault::retry("it has restarted, or the move was called off; begin anew"));
+    };
+    // The lock goes along, as the write outlasts a call that breaks.
+    let write = move || {
+        let written = log.take(&part.frames);
+        *may_go_on &= written.is_ok() && !part.is_last;
+        written.map(|()| taken(&log))
+    };
+    let taken = blocking(write).await?.map_err(|error| Fault::retry(error.to_string()))?;
+    // The sender is about to forget the topic, and this machine may be lost right after that.
+    if topic.persistence().needs_store() {
+        wait_until_uploaded(&self.store).await?;
+    }
+    Ok(taken)
+}
+
+/// The log of a topic that `comes` here, in the epoch that begins with this broker. It is empty, unless an earlier `attempt` of the
+/// same incarnation has left something to go on with: a start may cost the sender the end of its log. Attempt 0 never goes on.
+pub(crate) fn begin(
+    &self,
+    id: TopicId,
+    attempt: u64,
+    comes: impl Fn(&Topic) -> bool,
+) -> Result<TopicLog, Fault> {
+    let mut coming = self.coming.lock();
+    let view = self.catalog.view();
+    let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| comes(topic)) else {
+        return Err(Fault::retry(format!("topic number {id} is not to come here")));
+    };
+    if view.tail(self.catalog.node(), id).is_some() {
+        return Err(Fault::retry(format!("it still recovers what its disk has of `{name}`")));
+    }
+    let epoch = Epoch(topic.epoch.0.saturating_add(1));
+    if let Some(earlier) = coming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {
+        let is_written = earlier.may_go_on.try_lock().ok().filter(|_| attempt > earlier.attempt);
+        let Some(may_go_on) = is_written.map(|it| *it) else {
+            return Err(Fault::retry(format!("another attempt to send `{name}` is under way")));
+        };
+        if may_go_on && earlier.attempt >> 32 == attempt >> 32 {
+            earlier.attempt = attempt;
+            return Ok(earlier.log.clone());
+        }
+    }
+    self.store.forget_topic(id);
+    let (log, may_go_on) = (self.store.topic(id, epoch), Arc::new(true.into()));
+    coming.insert(id, Coming { log: log.clone(), epoch, attempt, may_go_on });
+    Ok(log)
+}
+
+/// Forgets what the log has of a topic that is another broker's, unless it is on its way here or has a tail to recover.
+pub(crate) async fn forget_foreign_log(&self, id: TopicId) -> Result<(), Fault> {
+    if !self.store.has(id) {
+        return Ok(());
+    }
+    // Branches that were made until now share what is here.
+    self.topics.finish_branches_of(id).await?;
+    let mut coming = self.coming.lock();
+    let (view, node) = (self.catalog.view(), self.catalog.node());
+    let is_foreign = view.topic_by_id(id).is_some_and(|(_, topic)| {
+        let heir = topic.failover.map(|failover| failover.heir);
+        ![Some(topic.owner), topic.moving_to, heir].contains(&Some(node))
+    });
+    if is_foreign && view.tail(node, id).is_none() {
+        coming.remove(&id);
+        self.store.forget_topic(id);
+    }
+    Ok(())
+}
+}

@@ -1,0 +1,103 @@
+//! Who of the cluster is away: the one that leads has heard of everybody, and has the catalog say so.
+//!
+//! A process that has ended refuses connections, which shows at once; a machine that is silent may only be slow, and gets more
+//! time. What this leaves to others: what becomes of the topics (the catalog decides).
+//!
+//! Law: nobody is given up before a new leader has had time to hear of him.
+
+use danube_broker_telemetry::Clock;
+use danube_broker_node::{Availability, CatalogClient, mark_alive};
+use danube_catalog::change::{LEVEL, LOSE_TOPICS_MAX, LoseBroker, Outcome, RegisterBroker};
+use danube_core::liveness::SILENT_MS;
+use danube_core::{Fault, NodeId};
+use danube_meta::{Member, Meta};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{MissedTickBehavior, interval};
+
+/// How often somebody looks.
+const LOOK: Duration = Duration::from_millis(100);
+/// Once in so many looks all topics of those who are away are looked at: an heir may have gone, or come.
+const LOOKS_FOR_ORPHANS: u32 = 20;
+/// A broker is away after so long where so many connections in a row were refused.
+const REFUSED_MS: u64 = 300;
+const REFUSED: u32 = 3;
+
+/// Watches; never ends.
+pub async fn run(catalog: CatalogClient, availability: Arc<Availability>) {
+    let mut looks = interval(LOOK);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for count in (0..LOOKS_FOR_ORPHANS).cycle() {
+        looks.tick().await;
+        if let Err(fault) = look(catalog.meta(), &availability, count == 0).await {
+            tracing::debug!(%fault, "who is away is not known at the moment");
+        }
+    }
+}
+
+async fn look(meta: &Meta, availability: &Availability, for_orphans: bool) -> Result<(), Fault> {
+    let view = meta.view();
+    let is_due = |broker| {
+        let is_news = view.broker(broker).is_some_and(|known| known.away_since.is_none());
+        is_news || (for_orphans && view.has_orphans(broker))
+    };
+    if availability.is_stalled() {
+        if is_due(meta.node()) {
+            give_up(meta, meta.node()).await?;
+        }
+    } else if view.broker(meta.node()).is_some_and(|me| me.away_since.is_some()) {
+        tracing::warn!("the others had given this broker up; it is back");
+        return mark_alive(meta).await;
+    }
+    for broker in away(meta).await?.into_iter().filter(|broker| is_due(*broker)) {
+        // A leader that was frozen has heard of nobody, and does not know yet that it is none any more.
+        meta.catch_up().await?;
+        if !away(meta).await?.contains(&broker) {
+            continue;
+        }
+        tracing::warn!(%broker, "nothing is heard of a broker; others serve what they can of its topics");
+        give_up(meta, broker).await?;
+    }
+    Ok(())
+}
+
+async fn give_up(meta: &Meta, broker: NodeId) -> Result<(), Fault> {
+    while let Outcome::BrokerChanged { moved } =
+        meta.propose(LoseBroker { broker }, Clock::wall()).await?
+        && moved as usize >= LOSE_TOPICS_MAX
+    {}
+    Ok(())
+}
+
+/// Of whom nothing is heard; nobody, unless this broker leads.
+async fn away(meta: &Meta) -> Result<Vec<NodeId>, Fault> {
+    let members = meta.led_members().await?.into_iter().flatten();
+    Ok(members.filter(is_away).map(|member| member.node).collect())
+}
+
+fn is_away(member: &Member) -> bool {
+    member.silent_ms >= SILENT_MS || (member.refused >= REFUSED && member.silent_ms >= REFUSED_MS)
+}
+
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_has_ended_is_away_sooner_than_a_machine_that_is_silent() {
+        let member = |silent_ms, refused| Member {
+            node: NodeId(7),
+            address: String::new(),
+            votes: true,
+            leads: false,
+            silent_ms,
+            refused,
+            behind: None,
+        };
+        assert!(!is_away(&member(0, 9)));
+        assert!(!is_away(&member(4_999, 2)));
+        assert!(is_away(&member(300, 3)));
+        assert!(is_away(&member(5_000, 0)));
+    }
+}

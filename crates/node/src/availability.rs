@@ -1,0 +1,62 @@
+//! Whether the rest of the cluster may have declared this broker dead.
+//!
+//! A broker that is fenced and cut off, or whose disk has stalled, may never see the catalog change
+//! that takes its topics away. It must stop serving them on its own evidence.
+
+use crate::storage::{CUT_OFF, RemoteStorage};
+use danube_broker_telemetry::Clock;
+use danube_catalog::Topic;
+use danube_catalog::change::{LEVEL, RegisterBroker};
+use danube_core::Fault;
+use danube_core::intent::Persistence;
+use danube_meta::Meta;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Error text for clients while this broker's disk is stalled.
+pub const STALLED: &str = "the disk of this broker does not answer; connect to another one";
+
+/// The local evidence that other brokers may have taken over this broker's topics.
+pub struct Availability {
+    storage: Arc<RemoteStorage>,
+    /// Never set on a standalone broker.
+    is_stalled: watch::Sender<bool>,
+}
+
+impl Availability {
+    pub fn new(storage: Arc<RemoteStorage>) -> Availability {
+        Availability { storage, is_stalled: watch::Sender::new(false) }
+    }
+
+    /// Returns why the cluster may be continuing without this broker, or `None` if it is healthy.
+    pub fn why_presumed_dead(&self) -> Option<&'static str> {
+        let stalled = self.is_stalled().then_some(STALLED);
+        stalled.or_else(|| self.storage.is_cut_off().then_some(CUT_OFF))
+    }
+
+    /// Returns why another broker may serve `topic` although the local catalog assigns it to this
+    /// one. A topic that is stored only on this disk never fails over.
+    pub fn may_have_lost(&self, topic: &Topic) -> Option<&'static str> {
+        self.why_presumed_dead().filter(|_| topic.persistence() != Persistence::Wal)
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        *self.is_stalled.borrow()
+    }
+
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.is_stalled.send_if_modified(|old| std::mem::replace(old, is_stalled) != is_stalled);
+    }
+
+    /// Waits until the disk next becomes stalled.
+    pub async fn next_stall(&self) {
+        let mut rx = self.is_stalled.subscribe();
+        while rx.changed().await.is_ok() && !*rx.borrow_and_update() {}
+    }
+}
+
+/// Says that this broker is there, which calls off the failovers of its topics. One that is alone says nothing.
+pub async fn mark_alive(meta: &Meta) -> Result<(), Fault> {
+    let Some(at) = meta.view().broker(meta.node()).map(|me| me.at.clone()) else { return Ok(()) };
+    meta.propose(RegisterBroker { at, level: LEVEL, drained: false }, Clock::wall()).await.map(drop)
+}

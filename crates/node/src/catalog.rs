@@ -1,0 +1,164 @@
+//! This broker's access to the catalog: reads of the local replica, and changes through Raft.
+
+use crate::CALL_TIMEOUT;
+use danube_broker_telemetry::Clock;
+use danube_catalog::change::{Change, Command, Outcome, TASKS_LEVEL};
+use danube_catalog::settings::{BrokerDefaults, TopicSettings};
+use danube_catalog::{Catalog, Topic};
+use danube_core::{Fault, NodeId, TopicName};
+use danube_meta::Meta;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long the leader may take to say which topics there are.
+const LEARN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reads and changes the catalog on behalf of one broker. Cheap to clone.
+#[derive(Clone)]
+pub struct CatalogClient(Arc<Inner>);
+
+struct Inner {
+    meta: Meta,
+    in_cluster: bool,
+    defaults: BrokerDefaults,
+    /// The newest catalog revision that the reconciler has applied to this broker's topics.
+    reconciled: watch::Sender<u64>,
+    last_settings: Mutex<Option<Arc<TopicSettings>>>,
+}
+
+impl CatalogClient {
+    /// `defaults` are the topic settings that this broker's own configuration supplies.
+    pub fn new(meta: Meta, in_cluster: bool, defaults: BrokerDefaults) -> CatalogClient {
+        let (reconciled, last_settings) = (watch::Sender::new(0), Mutex::default());
+        CatalogClient(Arc::new(Inner { meta, in_cluster, defaults, reconciled, last_settings }))
+    }
+
+    /// Returns the Raft node, for membership changes, statistics and linearizable reads.
+    pub fn meta(&self) -> &Meta {
+        &self.0.meta
+    }
+
+    /// Returns an immutable snapshot of the local replica.
+    pub fn view(&self) -> Arc<Catalog> {
+        self.0.meta.view()
+    }
+
+    /// Returns this broker's id.
+    pub fn node(&self) -> NodeId {
+        self.0.meta.node()
+    }
+
+    /// Subscribes to the revision of the local replica.
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.0.meta.watch()
+    }
+
+    /// Returns `false` for a standalone broker.
+    pub fn in_cluster(&self) -> bool {
+        self.0.in_cluster
+    }
+
+    /// Returns the topic settings that apply where the catalog sets none.
+    pub fn defaults(&self) -> &BrokerDefaults {
+        &self.0.defaults
+    }
+
+    /// Commits a change through Raft. Loaded topics may not have seen it yet when this returns.
+    ///
+    /// # Errors
+    /// As [`Meta::propose`].
+    pub async fn commit(&self, change: impl Into<Change>) -> Result<Outcome, Fault> {
+        self.0.meta.propose(change, Clock::wall()).await
+    }
+
+    /// Commits a change, then waits until the reconciler has applied it to this broker's topics.
+    /// A topic actor must not call this, because the reconciler may be waiting for that actor.
+    ///
+    /// # Errors
+    /// As [`Meta::propose`].
+    pub async fn commit_and_wait(&self, change: impl Into<Change>) -> Result<Outcome, Fault> {
+        self.commit_command_and_wait(Command::new(change.into(), Clock::wall())).await
+    }
+
+    /// Like [`commit_and_wait`](Self::commit_and_wait), for a command that names its author.
+    ///
+    /// # Errors
+    /// As [`Meta::propose`].
+    pub async fn commit_command_and_wait(&self, command: Command) -> Result<Outcome, Fault> {
+        let outcome = self.0.meta.propose_command(command).await?;
+        let revision = *self.watch().borrow();
+        let mut reconciled = self.0.reconciled.subscribe();
+        let reached = reconciled.wait_for(|reconciled| *reconciled >= revision);
+        if tokio::time::timeout(CALL_TIMEOUT, reached).await.is_err() {
+            tracing::warn!(revision, "timed out waiting for catalog revision to be applied");
+        }
+        Ok(outcome)
+    }
+
+    /// Records that this broker's topics reflect the catalog up to `revision`.
+    pub fn set_reconciled(&self, revision: u64) {
+        self.0.reconciled.send_replace(revision);
+    }
+
+    /// Whether every broker that may come to read the log knows the steps of tasks.
+    ///
+    /// # Errors
+    /// `Precondition`, while a cluster is at the level of an earlier version.
+    pub fn check_tasks(&self) -> Result<(), Fault> {
+        if !self.in_cluster() || self.view().level() >= TASKS_LEVEL {
+            return Ok(());
+        }
+        Err(Fault::precondition(format!(
+            "tasks need format level {TASKS_LEVEL}; once all brokers run this version, raise the cluster to it: \
+             danube ctl cluster finalize-upgrade"
+        )))
+    }
+
+    /// Asks the leader before this broker says that there is no such topic: another one may have made it a moment ago. Without a
+    /// quorum none was made, so that is not waited for long.
+    pub async fn learn_of(&self, name: &TopicName) {
+        if self.in_cluster() && self.view().partitions(name).is_empty() {
+            let _ = tokio::time::timeout(LEARN_TIMEOUT, self.meta().catch_up()).await;
+        }
+    }
+
+    /// Waits until something holds of the catalog.
+    pub async fn until(&self, holds: impl Fn(&Catalog) -> bool) {
+        let mut revisions = self.watch();
+        while !holds(&self.view()) {
+            if revisions.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// What holds for a topic, with all layers resolved. Topics that are alike and come one after the other share it.
+    pub fn settings(
+        &self,
+        catalog: &Catalog,
+        name: &TopicName,
+        topic: &Topic,
+    ) -> Arc<TopicSettings> {
+        let settings = TopicSettings::resolve(catalog, name, topic, self.defaults());
+        let mut last = self.0.last_settings.lock();
+        last.take_if(|last| **last != settings);
+        Arc::clone(last.get_or_insert_with(|| Arc::new(settings)))
+    }
+
+    /// The topic, or the partitions of it, that `name` stands for.
+    ///
+    /// # Errors
+    /// `NotFound` when there are none.
+    pub fn partitions(&self, name: &TopicName) -> Result<Vec<TopicName>, Fault> {
+        let partitions = self.view().partitions(name);
+        if partitions.is_empty() {
+            return Err(Fault::not_found(format!(
+                "topic `{name}` not found; `danube ctl topics list --namespace {}` shows what is there",
+                name.namespace()
+            )));
+        }
+        Ok(partitions)
+    }
+}

@@ -1,0 +1,24 @@
+//! Broker-local services that the other parts of the broker build on: the catalog client, remote
+//! storage of the log, and this broker's availability. Nothing here knows a loaded topic or a client.
+
+// They panic where stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+mod addresses;
+mod availability;
+mod catalog;
+pub mod data_dir;
+mod options;
+pub mod storage;
+pub mod tuning;
+
+pub use addresses::Addresses;
+pub use availability::{Availability, STALLED, mark_alive};
+pub use catalog::CatalogClient;
+pub use options::StorageOptions;
+
+use std::time::Duration;
+
+/// How long a call waits for a topic before it answers "try again". Official clients set no
+/// deadline of their own, so every call must end by itself.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,0 +1,29 @@
+//! Remote storage of this broker's log: where it is, the upload task, and its status.
+
+mod location;
+mod status;
+mod uploader;
+
+pub use location::{brokers, buffer, place, place_made, prefix};
+pub use status::{CUT_OFF, RemoteStorage, Standing};
+pub use uploader::Shipper;
+
+use crate::CALL_TIMEOUT;
+use danube_core::Fault;
+use danube_store::Store;
+use tokio::sync::oneshot;
+
+    /// Waits until the shared store has all that was written so far.
+    ///
+    /// # Errors
+    /// `Retry`: it does not have it in time.
+    pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
+        let (tell, told) = oneshot::channel();
+        store.when_shipped(move |outcome| drop(tell.send(outcome)));
+        let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, told).await else {
+            let why =
+                "the shared store does not take the log; see danube ctl cluster storage status";
+            return Err(Fault::retry(why));
+        };
+        Ok(outcome?)
+    }

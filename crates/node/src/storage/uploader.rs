@@ -1,0 +1,245 @@
+//! The task that uploads this broker's log to the remote storage that the catalog names, and
+//! restarts the upload after a failure, a fence or a change of configuration.
+
+use super::location::{buffer, place_made};
+use super::status::{CUT_OFF, Live, RemoteStorage, State};
+use crate::availability::mark_alive;
+use danube_broker_telemetry::Clock;
+use danube_catalog::{Catalog, OnWaitTimeout, Storage, WriteBuffer};
+use danube_core::intent::Persistence;
+use danube_core::{Fault, NodeId};
+use danube_meta::Meta;
+use danube_store::{Bases, Cutter, Store};
+use danube_tier::{
+    AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, LocalRetention, OwnerError,
+    Place, PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, States, begin, watch,
+};
+use parking_lot::Mutex;
+use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch as watched};
+use tokio::task::AbortHandle;
+
+/// Pause before it is tried once more to begin.
+const PAUSE: Duration = Duration::from_secs(5);
+/// How long the catalog may be silent after a fence.
+const REACH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before the catalog is asked once more.
+const REJOIN_PAUSE: Duration = Duration::from_millis(250);
+/// Pause between two copies of a catalog that other brokers have as well. An heir goes by its own, so no frame waits for one.
+const REPLICATED_PAUSE: Duration = Duration::from_secs(10);
+
+/// Why nothing is shipped at the moment.
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    #[error(transparent)]
+    Place(#[from] PlaceError),
+    #[error(transparent)]
+    Owner(#[from] OwnerError),
+    #[error(transparent)]
+    Ship(#[from] ShipError),
+}
+
+impl Failed {
+    /// Whether it will be no better later.
+    fn is_final(&self) -> bool {
+        matches!(
+            self,
+            Failed::Owner(OwnerError::Taken { .. })
+                | Failed::Ship(ShipError::Fenced(_) | ShipError::Foreign(_))
+        )
+    }
+}
+
+/// What ships a broker's log.
+pub struct Shipper {
+    pub shared: Arc<RemoteStorage>,
+    pub meta: Meta,
+    /// Where the journal is.
+    pub dir: PathBuf,
+    /// Which older messages stay here.
+    pub retention: watched::Receiver<LocalRetention>,
+    /// Whether another broker may take over its topics.
+    pub has_heirs: bool,
+    /// Cuts the journal for a write buffer, from a frame on.
+    pub buffer_cutter: Box<dyn Fn(u64) -> Option<Cutter> + Send + Sync>,
+    /// Stops the topics that have failed over, or may have.
+    pub fence: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Shipper {
+    /// Follows the catalog for as long as `store` answers with one.
+    pub async fn run(self, store: impl Fn() -> Option<(Cutter, Bases)>) {
+        loop {
+            let wanted = self.meta.view().storage().cloned();
+            let changed = self.other_than(&wanted, Catalog::storage);
+            let Some(storage) = wanted.clone() else {
+                self.shared.set(State::Local);
+                changed.await;
+                continue;
+            };
+            self.shared.set(State::Opening(None));
+            tokio::select! {
+                () = changed => {}
+                () = self.keep_shipping(&storage, &store) => return,
+            }
+        }
+    }
+
+    /// Ships to `storage`, and begins anew after a pause where that fails; returns only once there is no store.
+    async fn keep_shipping(&self, storage: &Storage, store: &impl Fn() -> Option<(Cutter, Bases)>) {
+        while let Some((cutter, bases)) = store() {
+            let Err(failed) = self.ship(storage, cutter, bases).await else { return };
+            let why = failed.to_string();
+            let is_in_cluster = self.meta.view().broker(self.meta.node()).is_some();
+            if is_in_cluster && matches!(failed, Failed::Ship(ShipError::Fenced(_))) {
+                tracing::warn!(
+                    "the others had given this broker up and fenced its log; it begins another one"
+                );
+                self.reach_others(store).await;
+                continue;
+            }
+            if failed.is_final() {
+                tracing::error!(why, "the log is not shipped any more");
+                self.shared.set(State::Ended(why));
+                self.refuse_waiting(store);
+                return std::future::pending().await;
+            }
+            tracing::warn!(why, "the log cannot be shipped; it is tried again");
+            self.shared.set(State::Opening(Some(why)));
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn ship(&self, storage: &Storage, cutter: Cutter, bases: Bases) -> Result<(), Failed> {
+        let place = place_made(storage, self.meta.node())?;
+        let secrets = storage.clone();
+        let (store, pulse) = watch(&place, move |text| secrets.redact(text))?;
+        self.shared.set(State::Beginning(Arc::clone(&pulse)));
+        let run = begin(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
+        self.rejoin().await;
+        let (tell, told) = watched::channel(Shipped::default());
+        let mut shipping = Shipping::new(store, run, beside(self.meta.clone()), tell);
+        if self.has_heirs {
+            shipping = shipping.with_a_state_for_each_file();
+        }
+        let shipping = match self.shared.disk.get() {
+            Some(disk) => shipping.leaving(Arc::clone(disk), self.retention.clone()),
+            None => shipping,
+        };
+        let (wanted, costs, states) = (shipping.wanted(), shipping.costs(), shipping.states());
+        let buffering = self.keep_buffering(place.to_string(), run, told.clone());
+        self.shared.set(State::Shipping(Live { told, pulse, wanted, costs, states }));
+        tracing::info!(%place, run, "the log is shipped");
+        tokio::select! {
+            done = shipping.run(cutter, bases) => Ok(done?),
+            never = buffering => match never {},
+            never = danube_tier::keep_sweeping(&place) => match never {},
+        }
+    }
+
+    /// Waits for the catalog after a fence. Silence alone may be a lost quorum, which stops no topic; together with a fence it
+    /// means that others go on without this broker, and its clients are sent away.
+    async fn reach_others(&self, store: &impl Fn() -> Option<(Cutter, Bases)>) {
+        while !matches!(tokio::time::timeout(REACH_TIMEOUT, self.meta.catch_up()).await, Ok(Ok(())))
+        {
+            if !self.shared.is_cut_off() {
+                tracing::error!("{CUT_OFF}");
+                self.shared.set(State::CutOff);
+            }
+            (self.fence)();
+            self.refuse_waiting(store);
+            tokio::time::sleep(REJOIN_PAUSE).await;
+        }
+    }
+
+    /// Whoever waited at a fence was left to the next cutters, and is refused when they end.
+    fn refuse_waiting(&self, store: &impl Fn() -> Option<(Cutter, Bases)>) {
+        drop((store(), (self.buffer_cutter)(0)));
+    }
+
+    /// To be called between the begin of a log and its first acknowledgement. An heir that has fenced the log before does not
+    /// know of this one: so its failover is called off here, or it is complete, and this broker refuses its topics. A later heir
+    /// fences this log.
+    async fn rejoin(&self) {
+        while let Err(fault) = mark_alive(&self.meta).await {
+            self.shared.set(State::Opening(Some(fault.message)));
+            tokio::time::sleep(REJOIN_PAUSE).await;
+        }
+        (self.fence)();
+    }
+
+    /// Ends once the catalog says something else than `known`.
+    async fn other_than<T: PartialEq>(
+        &self,
+        known: &Option<T>,
+        read: impl Fn(&Catalog) -> Option<&T>,
+    ) {
+        let mut revisions = self.meta.watch();
+        while read(&self.meta.view()) == known.as_ref() {
+            if revisions.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Has a write buffer take what the store lacks, while the catalog names one.
+    async fn keep_buffering(
+        &self,
+        place: String,
+        run: u64,
+        shipped: watched::Receiver<Shipped>,
+    ) -> Infallible {
+        loop {
+            let wanted = self.meta.view().write_buffer().cloned();
+            let changed = self.other_than(&wanted, Catalog::write_buffer);
+            let Some(config) = &wanted else {
+                *self.shared.buffer.lock() = None;
+                changed.await;
+                continue;
+            };
+            let (tell, told) = watched::channel(None);
+            *self.shared.buffer.lock() =
+                Some((config.on_wait_timeout == OnWaitTimeout::Fail, told));
+            let buffering = Buffering::new(
+                buffer(config),
+                (&place, run),
+                beside(self.meta.clone()),
+                shipped.clone(),
+                tell,
+            );
+            let kept = async {
+                if let BufferError::Fenced = buffering.run(&self.buffer_cutter).await {
+                    tracing::error!("the write buffer has another owner");
+                }
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                () = changed => {}
+                () = kept => {}
+            }
+        }
+    }
+}
+
+/// The catalog, for whoever goes on with the log.
+fn beside(meta: Meta) -> Beside {
+    let last: Mutex<Option<(Arc<Catalog>, Instant)>> = Mutex::default();
+    Arc::new(move |in_any_case| {
+        let view = meta.view();
+        let mut last = last.lock();
+        let is_fresh = last.as_ref().is_some_and(|(last, at)| {
+            let is_replicated = view.brokers().nth(1).is_some();
+            Arc::ptr_eq(last, &view) || (is_replicated && at.elapsed() < REPLICATED_PAUSE)
+        });
+        if is_fresh && !in_any_case {
+            return None;
+        }
+        let bytes = view.without_storage().encode();
+        *last = Some((view, Instant::now()));
+        Some(bytes)
+    })
+}

@@ -1,0 +1,198 @@
+//! The log on this broker's own disk, kept as the catalog says (`ctl cluster wal`).
+//!
+//! One task owns this. The store and the shipping do the work; here it is decided what holds, and when.
+//!
+//! Law: what this broker's own configuration sets to another value than the default holds, whatever the catalog says.
+
+use danube_broker_telemetry::Clock;
+use crate::CatalogClient;
+use crate::storage::RemoteStorage;
+use danube_store::Store;
+use std::path::PathBuf;
+use crate::options::StorageOptions;
+use danube_catalog::Wal;
+use danube_core::{Tick, WallMs};
+use danube_store::Tuning;
+use danube_tier::{AwayDisk, LocalRetention};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// What the task that applies the catalog's WAL settings works with. It ends when this is dropped.
+pub struct LogTuner {
+    pub catalog: CatalogClient,
+    pub store: Arc<Store>,
+    pub storage: Arc<RemoteStorage>,
+    pub clock: Clock,
+    pub options: StorageOptions,
+    pub data_dir: PathBuf,
+}
+
+/// How often ages are looked at unless somebody says otherwise.
+const CHECK_INTERVAL_MINUTES: u64 = 5;
+const MINUTE_MS: u64 = 60_000;
+
+/// Follows the catalog for as long as there is a broker; tells what stays on `disk`.
+pub fn start(tuner: &Arc<LogTuner>,
+    disk: Option<Arc<AwayDisk>>,
+) -> watch::Receiver<LocalRetention> {
+    let (retention, told) = watch::channel(LocalRetention::default());
+    let mut keeper = Keeper { disk, retention, file: FileAge::default(), closed: 0 };
+    let mut revisions = tuner.catalog.watch();
+    // At once: files that have left would begin to come back otherwise.
+    let mut set = keeper.follow(tuner);
+    let tuner = Arc::downgrade(tuner);
+    tokio::spawn(async move {
+        loop {
+            let is_other = || tuner.upgrade().is_none_or(|it| it.catalog.view().wal() != set);
+            let other = async { while revisions.changed().await.is_ok() && !is_other() {} };
+            let minutes = set.check_interval_minutes.unwrap_or(CHECK_INTERVAL_MINUTES);
+            let _ = tokio::time::timeout(Duration::from_mins(minutes), other).await;
+            let (Some(tuner), Ok(_)) = (tuner.upgrade(), revisions.has_changed()) else {
+                return;
+            };
+            // With many topics the store's figures take a while.
+            let checked = tokio::task::spawn_blocking(move || (keeper.check(&tuner), keeper));
+            let Ok(checked) = checked.await else { return };
+            (set, keeper) = checked;
+        }
+    });
+    told
+}
+
+struct Keeper {
+    disk: Option<Arc<AwayDisk>>,
+    retention: watch::Sender<LocalRetention>,
+    file: FileAge,
+    /// Files that had been sealed or compacted at the last check.
+    closed: u64,
+}
+
+impl Keeper {
+    /// Has hold what is set now, and returns that.
+    fn follow(&self, tuner: &LogTuner) -> Wal {
+        let (set, own) = (tuner.catalog.view().wal(), &tuner.options);
+        tuner.store.tune(tuning(own, set));
+        let retention = retention(own, set, Clock::wall());
+        // Where all may stay, what is read is on its way back to this disk anyway.
+        if let Some(disk) = self.disk.as_ref().filter(|_| retention.is_limited()) {
+            disk.cache_at(tuner.data_dir.join("history.cache"), own.history_cache_bytes);
+        }
+        self.retention.send_if_modified(|known| std::mem::replace(known, retention) != retention);
+        set
+    }
+
+    /// The same, and does what has become due with time.
+    fn check(&mut self, tuner: &LogTuner) -> Wal {
+        let set = self.follow(tuner);
+        if set == Wal::default() {
+            return set;
+        }
+        let stats = tuner.store.stats();
+        if self.file.is_over(set.rotate_max_hours, stats.rotations, tuner.clock.now()) {
+            tuner.store.rotate();
+        }
+        // A file leaves only once a stored state names it, and an idle log stores none by itself.
+        let closed = stats.files_sealed + stats.files_compacted;
+        if std::mem::replace(&mut self.closed, closed) != closed
+            && let Some(states) = tuner.storage.states()
+        {
+            states.refresh();
+        }
+        set
+    }
+}
+
+fn tuning(own: &StorageOptions, set: Wal) -> Tuning {
+    let default = StorageOptions::default();
+    Tuning {
+        file_bytes_max: set
+            .rotate_max_bytes
+            .filter(|_| own.journal_file_bytes == default.journal_file_bytes),
+        sync_interval_ms: set
+            .flush_interval_ms
+            .filter(|_| own.sync_interval_ms == default.sync_interval_ms),
+        unsynced_bytes_max: set.flush_max_batch_bytes,
+    }
+}
+
+fn retention(own: &StorageOptions, set: Wal, now: WallMs) -> LocalRetention {
+    let of_cluster = set.retention_size_mb.map(|mib| mib.saturating_mul(1 << 20));
+    let since = |minutes: u64| WallMs(now.0.saturating_sub(minutes.saturating_mul(MINUTE_MS)));
+    LocalRetention {
+        bytes_max: Some(own.local_bytes_max).filter(|bytes| *bytes > 0).or(of_cluster),
+        since: set.retention_time_minutes.map(since),
+    }
+}
+
+/// Since when the journal is written to the same file, as far as checks have seen.
+#[derive(Default)]
+struct FileAge {
+    rotations: u64,
+    since_ms: u64,
+}
+
+impl FileAge {
+    /// Whether that is `hours` or more; it is counted anew then.
+    fn is_over(&mut self, hours: Option<u64>, rotations: u64, now: Tick) -> bool {
+        let age_hours = now.0.saturating_sub(self.since_ms) / (60 * MINUTE_MS);
+        let is_same = rotations == self.rotations;
+        let is_over = is_same && hours.is_some_and(|hours| age_hours >= hours);
+        if is_over || !is_same {
+            *self = FileAge { rotations, since_ms: now.0 };
+        }
+        is_over
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_brokers_own_configuration_holds_before_that_of_the_cluster() {
+        let set = Wal {
+            retention_time_minutes: Some(2),
+            retention_size_mb: Some(3),
+            rotate_max_bytes: Some(1 << 20),
+            flush_interval_ms: Some(5),
+            ..Wal::default()
+        };
+        let held = |own: &StorageOptions| {
+            let (tuning, kept) = (tuning(own, set), retention(own, set, WallMs(121_000)));
+            (tuning.file_bytes_max, tuning.sync_interval_ms, kept.bytes_max, kept.since)
+        };
+        let (plain, since) = (StorageOptions::default(), Some(WallMs(1_000)));
+        assert_eq!(held(&plain), (Some(1 << 20), Some(5), Some(3 << 20), since));
+        let own = StorageOptions {
+            journal_file_bytes: 9,
+            sync_interval_ms: 0,
+            local_bytes_max: 7,
+            ..plain
+        };
+        assert_eq!(held(&own), (None, None, Some(7), since));
+    }
+
+    #[test]
+    fn a_file_is_closed_by_age_only_where_it_was_not_by_size() {
+        let mut file = FileAge::default();
+        // Minute, rotations so far, and whether two hours are over.
+        let checks = [
+            (119, 0, false),
+            (120, 0, true),
+            (125, 1, false),
+            (240, 2, false),
+            (359, 2, false),
+            (360, 2, true),
+            (365, 2, false),
+        ];
+        for (minute, rotations, is_over) in checks {
+            assert_eq!(
+                file.is_over(Some(2), rotations, Tick(minute * MINUTE_MS)),
+                is_over,
+                "{minute}"
+            );
+        }
+        assert!(!file.is_over(None, 2, Tick(u64::MAX)));
+    }
+}

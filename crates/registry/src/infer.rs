@@ -1,0 +1,41 @@
+//! What messages without a schema look like, as JSON and as a first schema.
+
+use crate::{Schemas, decode::decode};
+use danube_broker_access::guard::Caller;
+use danube_core::Fault;
+use danube_wire::proto::control;
+use serde_json::Value;
+
+/// Those of the messages that are JSON, or that their schema reads as JSON.
+///
+/// # Errors
+/// `Exhausted` when too much waits for its turn.
+pub async fn documents(
+    schemas: &Schemas,
+    caller: &Caller,
+    messages: control::PeekMessagesResponse,
+) -> Result<Vec<String>, Fault> {
+    let messages = decode(schemas, caller, messages).await?.messages;
+    schemas
+        .work(move |_| {
+            let texts = messages.into_iter().filter_map(|message| {
+                message.decoded.or_else(|| String::from_utf8(message.payload).ok())
+            });
+            Ok(texts.filter(|text| serde_json::from_str::<Value>(text).is_ok()).collect())
+        })
+        .await
+}
+
+/// The JSON Schema that documents have in common.
+///
+/// # Errors
+/// As [`documents`].
+pub async fn infer(schemas: &Schemas, documents: Vec<String>) -> Result<String, Fault> {
+    schemas
+        .work(move |_| {
+            let documents = documents.iter().filter_map(|text| serde_json::from_str(text).ok());
+            let documents: Vec<Value> = documents.collect();
+            Ok(danube_schema::infer(&documents).to_string())
+        })
+        .await
+}

@@ -1,0 +1,40 @@
+//! The schema registry, and the validators that topics check messages with.
+//!
+//! The catalog stores subjects and versions, and `danube-schema` parses and compares definitions.
+//! A compatibility check runs on a blocking thread against one catalog revision, and its result is
+//! committed only if the subject is still at that revision.
+//!
+//! Invariant: a dry-run check and a registration use the same function, and a topic's validator is
+//! updated before the administrator's call returns.
+
+// They panic where stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+pub mod check;
+pub mod compatibility;
+mod compiled;
+mod decode;
+pub mod delete;
+pub mod get;
+mod history;
+mod infer;
+pub mod native;
+mod references;
+pub mod register;
+mod schemas;
+pub mod topic_config;
+mod verdict;
+
+pub use schemas::Schemas;
+pub use schemas::gate::{Passage, Tagged, TopicGate};
+pub use topic_config::{Wanted, adopt, choose, describe};
+
+/// Handlers of the schema RPCs that only the native control API has.
+pub mod control {
+    pub use crate::check::whole as check;
+    pub use crate::compatibility::{describe, set_with_levels};
+    pub use crate::decode::decode;
+    pub use crate::delete::subject as delete_subject;
+    pub use crate::history::list as history;
+    pub use crate::infer::{documents, infer};
+}

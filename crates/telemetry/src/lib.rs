@@ -1,0 +1,11 @@
+//! A broker's clocks, metrics, recent log lines and trace spans.
+
+// They panic where stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+mod clock;
+pub mod logs;
+pub mod metrics;
+pub mod traces;
+
+pub use clock::Clock;

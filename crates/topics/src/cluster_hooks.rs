@@ -1,0 +1,34 @@
+//! The traits through which topics use the cluster. A standalone broker implements none of them.
+
+use danube_core::{Fault, NodeId, TopicId};
+use danube_wire::peer::Copies;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use tokio::sync::futures::OwnedNotified;
+
+/// This broker's lease: while it is held, no other broker can have taken over its topics.
+pub trait BrokerLease: Send + Sync {
+    /// Returns whether the lease is held at this moment.
+    fn is_held(&self) -> bool;
+
+    /// Returns a future that resolves after the next attempt to renew the lease.
+    fn next_renewal(&self) -> OwnedNotified;
+}
+
+/// Publishes dead letters and other copies to a topic that another broker owns.
+pub trait RemotePublisher: Send + Sync {
+    /// Sends `copies` to `owner`, and resolves once they are as durable as their topic promises.
+    fn publish(&self, owner: NodeId, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
+}
+
+/// Moves the logs of topics between brokers, on behalf of the reconciler.
+pub trait TopicMover: Send + Sync {
+    /// Starts sending a topic to the broker that the catalog names, unless that is in progress.
+    fn start_sending(self: Arc<Self>, id: TopicId);
+
+    /// Drops the state of an incoming transfer whose topic is now this broker's, or deleted.
+    fn finish_receiving(&self, id: TopicId);
+
+    /// Deletes the local log of a topic that another broker owns, unless it is still needed.
+    fn forget_foreign(&self, id: TopicId) -> BoxFuture<'_, Result<(), Fault>>;
+}

@@ -1,0 +1,153 @@
+//! Brings this broker in line with the catalog: which topics it serves, what holds for them, what
+//! the log is to keep of them, and what is gone.
+//!
+//! One task works off the catalog's revisions, whoever made them, so nothing is missed where the
+//! caller who made a change goes away before it is known. Who has to see the effect of a change waits
+//! for this task ([`change`](danube_broker_node::Node::change)).
+//!
+//! Law: nothing is deleted because a catalog lacks it. Deleted is what the catalog had, or must have
+//! had because it has given later numbers.
+
+
+use crate::cluster_hooks::TopicMover;
+use danube_broker_node::CALL_TIMEOUT;
+use crate::topics::schedules;
+use crate::topic::retention;
+use crate::topics::Topics;
+use danube_catalog::{Catalog, Topic};
+use danube_core::ownership::Drain;
+use danube_core::{Delivery, NodeId, TopicId, TopicName};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// Moves topics between brokers. A standalone broker has none.
+type Mover = Arc<dyn TopicMover>;
+
+/// Tells the log which topics there are and what to keep of each, and follows the catalog from then
+/// on. To be called before anything is served.
+pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
+    let mut revisions = topics.deps.catalog.watch();
+    topics.deps.catalog.set_reconciled(*revisions.borrow_and_update());
+    let view = topics.deps.catalog.view();
+    topics.deps.store.retain(&|topic| !view.was_deleted(topic));
+    let node = topics.deps.catalog.node();
+    let ours = || view.topics().filter(|(_, topic)| topic.owner == node);
+    topics.deps.store.adopt(ours().map(|(_, topic)| topic.id));
+    let later = ours().filter(|(_, topic)| topic.first_offset.0 > 0);
+    topics.deps.store.begin_at(later.map(|(_, topic)| (topic.id, topic.first_offset)));
+    for (name, topic) in ours().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
+        let log = topics.deps.store.topic(topic.id, topic.epoch);
+        let is_subscribed = !topic.subscriptions.is_empty();
+        let settings = topics.deps.catalog.settings(&view, name, topic);
+        log.set_retention(retention(&settings, &log, is_subscribed));
+        log.set_persistence(settings.persistence.value);
+        log.set_subscriptions(topic.subscriptions.values().map(|known| (known.id, known.start)));
+    }
+    // The broker may have died before it let go of them.
+    if let Some(mover) = mover { for (_, topic) in ours().filter(|(_, topic)| topic.moving_to.is_some()) { Arc::clone(mover).start_sending(topic.id); } }
+    for (_, topic) in view.topics().filter(|(_, it)| it.owner != node && topics.deps.store.has(it.id)) {
+        tokio::spawn(let_go(Arc::clone(topics), mover.cloned(), topic.id, topic.owner));
+    }
+    tokio::spawn(run(Arc::downgrade(topics), mover.map(Arc::downgrade), revisions, view));
+}
+
+/// Follows the catalog until the broker is gone.
+async fn run(topics: Weak<Topics>, mover: Option<Weak<dyn TopicMover>>, mut revisions: watch::Receiver<u64>, mut before: Arc<Catalog>) {
+    while revisions.changed().await.is_ok() {
+        let Some(topics) = topics.upgrade() else { return };
+        let revision = *revisions.borrow_and_update();
+        let view = topics.deps.catalog.view();
+        let mover = mover.as_ref().and_then(Weak::upgrade);
+Step { topics: &topics, mover, before: &before, view: &view }.take().await;
+        before = view;
+        topics.deps.catalog.set_reconciled(revision);
+    }
+}
+
+/// From one revision of the catalog to a later one.
+struct Step<'a> {
+    topics: &'a Arc<Topics>,
+mover: Option<Mover>,
+    before: &'a Catalog,
+    view: &'a Catalog,
+}
+
+impl Step<'_> {
+    async fn take(&self) {
+        let Step { before, view, .. } = self;
+        let mut ending = JoinSet::new();
+        for id in view.affected_since(before) {
+            match view.topic_by_id(id) {
+                Some((name, topic)) => self.follow(&mut ending, name, topic).await,
+                None => drop(ending.spawn(delete(Arc::clone(self.topics), self.mover.clone(), id))),
+            }
+        }
+        // Who deletes or moves a topic is answered when its actor has ended; but a disk that stalls
+        // does not hold up everything else for ever.
+        let ended = async { while ending.join_next().await.is_some() {} };
+        if tokio::time::timeout(CALL_TIMEOUT, ended).await.is_err() {
+            tracing::warn!("the log does not answer the last writes of topics that are to end");
+            ending.detach_all();
+        }
+    }
+
+    /// Follows what has changed of a topic.
+    async fn follow(&self, ending: &mut JoinSet<()>, name: &TopicName, topic: &Topic) {
+        let Step { topics, mover, before, view } = self;
+        let node = topics.deps.catalog.node();
+        if topic.owner != node {
+            let letting_go = let_go(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
+            // After a failover its last writes may wait for the shared store, and nobody waits for their end.
+            match view.tail(node, topic.id) {
+                Some(_) => drop(tokio::spawn(letting_go)),
+                None => drop(ending.spawn(letting_go)),
+            }
+            return;
+        }
+        if topic.moving_to.is_some() && let Some(mover) = mover { Arc::clone(mover).start_sending(topic.id);
+        }
+        let known = before.topic_by_id(topic.id).filter(|(_, known)| known.owner == node);
+        if known.is_none() && let Some(mover) = mover { mover.finish_receiving(topic.id);
+        }
+        schedules::follow(topics, topic);
+        if let Some(handle) = topics.if_served(topic.id).await {
+            handle.follow( view, name, topic).await;
+        } else if topic.delivery == Delivery::Reliable {
+            let log = topics.deps.store.topic(topic.id, topic.epoch);
+            let is_subscribed = !topic.subscriptions.is_empty();
+            let settings = topics.deps.catalog.settings(view, name, topic);
+            log.set_retention(retention(&settings, &log, is_subscribed));
+            log.set_persistence(settings.persistence.value);
+            let ids = |topic: &Topic| -> BTreeSet<_> {
+                topic.subscriptions.values().map(|known| known.id).collect()
+            };
+            if known.is_none_or(|(_, known)| ids(known) != ids(topic)) {
+                // Only an actor can say whose messages are kept: others may attach meanwhile. One
+                // that cannot be loaded now says it when it is.
+                let _ = topics.get_by_id(topic.id).await;
+            }
+        }
+    }
+}
+
+/// Ends a topic that `owner` serves, and lets the log forget it.
+async fn let_go(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, owner: NodeId) {
+    topics.assign(id, owner).await;
+    topics.has_gone(id);
+    // A broker that is alone has sent its log to nobody.
+    if let Some(mover) = mover
+        && let Err(fault) = mover.forget_foreign(id).await
+    {
+        tracing::warn!(%id, %fault, "the log keeps a topic of another broker until the next start");
+    }
+}
+
+/// Ends a topic that was deleted, and lets the log forget it.
+async fn delete(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId) {
+    topics.drain(id, Drain::Delete).await;
+    if let Some(mover) = mover { mover.finish_receiving(id); }
+topics.forget(id);
+    topics.deps.store.forget_topic(id);
+}

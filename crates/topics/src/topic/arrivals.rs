@@ -1,0 +1,175 @@
+//! Busy topics with new messages, in line for their turn.
+//!
+//! A turn for one message costs nearly what one for ten does, at the broker and at its consumer. So busy topics are woken a few at a
+//! time, and in between the runtime does whatever else there is. A broker with time to spare works the line off at once; in one
+//! without, messages gather in the topics that wait, and it gets more done the more it is asked for.
+//!
+//! Law: a quiet topic, which would gather nothing, never waits. A busy one is in line at most once, and no longer than
+//! [`WAIT_MS_MAX`] and one round of the runtime.
+
+use super::stream::Signals;
+use danube_broker_telemetry::Clock;
+use danube_core::Tick;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::sync::Notify;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Topics that are woken in one round, for each thread that serves.
+const AT_ONCE: usize = 8;
+/// From the arrival of a message until its topic is woken, however busy the broker is.
+const WAIT_MS_MAX: u64 = 50;
+/// Each batch makes a topic busy for [`WAIT_MS_MAX`] more, and so long at most: one that is published to in bursts gathers, too.
+const BUSY_MS_MAX: u64 = 500;
+
+/// See the module documentation.
+pub(crate) struct Arrivals {
+    line: Arc<Line>,
+    _waking: AbortOnDropHandle<()>,
+}
+
+/// What the line knows of one topic.
+#[derive(Debug, Default)]
+pub(super) struct Place {
+    /// The tick from which on it is quiet.
+    quiet_at: AtomicU64,
+    is_taken: AtomicBool,
+}
+
+#[derive(Default)]
+struct Line {
+    /// Each with the time at which it may wait no more.
+    topics: Mutex<VecDeque<(Arc<Signals>, Tick)>>,
+    /// Rings for the first in line.
+    bell: Notify,
+}
+
+impl Arrivals {
+    /// An empty line, and the task that works it off.
+    pub(crate) fn start(clock: Clock) -> Arrivals {
+        let line = Arc::<Line>::default();
+        let waking = tokio::spawn(Arc::clone(&line).work_off(clock));
+        Arrivals { line, _waking: AbortOnDropHandle::new(waking) }
+    }
+
+    /// The log of a topic has more, which has come to the broker at `arrived`.
+    pub(super) fn add(&self, topic: &Arc<Signals>, arrived: Tick) {
+        if topic.listens() && self.line.add(topic, arrived) {
+            self.line.bell.notify_one();
+        }
+    }
+}
+
+impl Line {
+    /// Whether it is the first in line now.
+    fn add(&self, topic: &Arc<Signals>, arrived: Tick) -> bool {
+        let (Place { quiet_at, is_taken }, until) = (&topic.place, arrived.after_ms(WAIT_MS_MAX));
+        let busy_ms = quiet_at.load(Ordering::Relaxed).saturating_sub(arrived.0);
+        quiet_at.store(arrived.0 + (busy_ms + WAIT_MS_MAX).min(BUSY_MS_MAX), Ordering::Relaxed);
+        if busy_ms == 0 {
+            topic.wake();
+            return false;
+        }
+        if is_taken.swap(true, Ordering::SeqCst) {
+            return false;
+        }
+        let mut topics = self.topics.lock();
+        topics.push_back((Arc::clone(topic), until));
+        topics.len() == 1
+    }
+
+    async fn work_off(self: Arc<Line>, clock: Clock) {
+        let at_once = AT_ONCE * tokio::runtime::Handle::current().metrics().num_workers();
+        loop {
+            self.bell.notified().await;
+            while self.wake(at_once, clock.now()) {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Wakes the first `count`, and those that have waited long enough; whether more are in line.
+    fn wake(&self, count: usize, now: Tick) -> bool {
+        let mut topics = self.topics.lock();
+        let overdue = topics.iter().take_while(|(_, until)| *until <= now).count();
+        let count = count.max(overdue).min(topics.len());
+        let due: Vec<_> = topics.drain(..count).collect();
+        let has_more = !topics.is_empty();
+        drop(topics);
+        for (topic, _) in due {
+            // Before its turn, so that a message which that misses puts it in line again.
+            topic.place.is_taken.store(false, Ordering::SeqCst);
+            topic.wake();
+        }
+        has_more
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::poll_fn;
+    use std::task::{Context, Waker};
+
+    /// The numbers of those that were woken since the last call.
+    fn woken(topics: &[Arc<Signals>]) -> Vec<usize> {
+        let cx = Context::from_waker(Waker::noop());
+        (0..topics.len()).filter(|at| topics[*at].poll_woken(&cx).is_ready()).collect()
+    }
+
+    #[test]
+    fn busy_topics_are_woken_in_their_order_once_and_quiet_ones_pass_them() {
+        let (line, topics) = (Line::default(), [(); 4].map(|()| Arc::<Signals>::default()));
+        for (topic, arrived) in topics.iter().zip([0, 30, 30, 30]) {
+            assert!(!line.add(topic, Tick(arrived)));
+        }
+        assert_eq!(woken(&topics), [0, 1, 2, 3], "all were quiet");
+        let first = [3, 1, 3, 2, 0].map(|at| line.add(&topics[at], Tick(WAIT_MS_MAX)));
+        assert_eq!((first, woken(&topics)), ([true, false, false, false, false], vec![0]));
+        assert!(line.wake(2, Tick(WAIT_MS_MAX)));
+        assert_eq!(woken(&topics), [1, 3]);
+        line.add(&topics[3], Tick(WAIT_MS_MAX));
+        assert!(!line.wake(2, Tick(WAIT_MS_MAX)));
+        assert_eq!(woken(&topics), [2, 3], "its turn may have missed that message");
+    }
+
+    #[test]
+    fn after_a_burst_a_topic_is_busy_for_a_while_and_not_for_ever() {
+        for (pause_ms, is_quiet) in [(BUSY_MS_MAX - 1, false), (BUSY_MS_MAX, true)] {
+            let (line, topics) = (Line::default(), [Arc::<Signals>::default()]);
+            (0..1_000).for_each(|_| _ = line.add(&topics[0], Tick(0)));
+            line.wake(1, Tick(0));
+            woken(&topics);
+            line.add(&topics[0], Tick(pause_ms));
+            assert_eq!(woken(&topics) == [0], is_quiet);
+        }
+    }
+
+    #[test]
+    fn all_that_have_waited_long_enough_are_woken_in_one_round() {
+        let (line, topics) = (Line::default(), [(); 4].map(|()| Arc::<Signals>::default()));
+        for (topic, arrived) in topics.iter().zip(0..) {
+            line.add(topic, Tick(0));
+            line.add(topic, Tick(arrived));
+        }
+        woken(&topics);
+        assert!(line.wake(1, Tick(2 + WAIT_MS_MAX)));
+        assert_eq!(woken(&topics), [0, 1, 2]);
+    }
+
+    #[tokio::test]
+    async fn a_line_that_is_longer_than_a_round_is_worked_off_without_another_message() {
+        let arrivals = Arrivals::start(Clock::start());
+        let topics = [(); 3 * AT_ONCE].map(|()| Arc::<Signals>::default());
+        for topic in &topics {
+            topic.listen(true);
+            (0..2).for_each(|_| arrivals.add(topic, Tick(1 << 40)));
+        }
+        woken(&topics);
+        let all =
+            futures::future::join_all(topics.iter().map(|it| poll_fn(|cx| it.poll_woken(cx))));
+        tokio::time::timeout(danube_broker_node::CALL_TIMEOUT, all).await.expect("all are woken");
+    }
+}

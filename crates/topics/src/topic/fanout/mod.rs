@@ -1,0 +1,297 @@
+//! A topic that keeps nothing: from memory to whoever listens now.
+//!
+//! Law: a publish never waits for a consumer, and nothing of it touches the log.
+
+mod offsets;
+mod replies;
+mod subscription;
+
+pub(crate) use offsets::VolatileOffsets;
+pub(crate) use replies::ephemeral;
+
+use super::TopicIdentity;
+use super::claim::{Claim, Outcome, Settling};
+use super::describe::SubscriptionDescription;
+use super::dispatch::{Dispatch, Range, Refusal};
+use super::message::{BatchFault, OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
+use super::stream::{Ended, Signals, Wire};
+use super::tasks::{Seen, TaskCall};
+use super::vitals::Sums;
+use danube_broker_telemetry::metrics::TopicMetrics;
+use crate::topic::TopicDeps;
+use bytes::Bytes;
+use danube_catalog as catalog;
+use danube_catalog::Tombstones;
+use danube_catalog::settings::Limit;
+use danube_core::sequence::Opened;
+use danube_core::task::attribute::ROOT;
+use danube_core::{
+    ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
+};
+use danube_store::Appended;
+use danube_wire::record::Record;
+use danube_wire::stream::Delivered;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use subscription::FanoutSubscription;
+
+/// A topic that keeps nothing.
+pub(super) struct FanoutTopic {
+    deps: Arc<TopicDeps>,
+    topic: Arc<TopicIdentity>,
+    offsets: VolatileOffsets,
+    metrics: Arc<TopicMetrics>,
+    signals: Arc<Signals>,
+    subscriptions: BTreeMap<SubscriptionName, FanoutSubscription>,
+    /// Messages that a subscription hands out, per second; 0 is no limit.
+    dispatch_rate: u32,
+    cancelled: Tombstones,
+}
+
+impl FanoutTopic {
+    pub(super) fn load(
+        deps: &Arc<TopicDeps>,
+        topic: &Arc<TopicIdentity>,
+        record: &catalog::Topic,
+        metrics: &Arc<TopicMetrics>,
+        signals: &Arc<Signals>,
+    ) -> FanoutTopic {
+        let now = deps.clock.now();
+        let dispatch_rate = topic.limit(Limit::MaxSubscriptionDispatchRate);
+        let load = |(name, known): (&SubscriptionName, &catalog::Subscription)| {
+            let mut loaded = FanoutSubscription::load(now, deps, topic, name, known);
+            loaded.set_rate(dispatch_rate);
+            (name.clone(), loaded)
+        };
+        FanoutTopic {
+            deps: Arc::clone(deps),
+            topic: Arc::clone(topic),
+            offsets: deps.volatile_offsets(topic.id),
+            metrics: Arc::clone(metrics),
+            signals: Arc::clone(signals),
+            subscriptions: record.subscriptions.iter().map(load).collect(),
+            dispatch_rate,
+            cancelled: record.cancelled.clone(),
+        }
+    }
+
+    /// Gives `count` records their offsets and hands them to every subscription; the first offset.
+    fn hand_out(
+        &mut self,
+        count: usize,
+        records: impl Iterator<Item = Bytes>,
+    ) -> Result<Offset, Fault> {
+        let (now, first) = (self.deps.clock.now(), self.offsets.next());
+        let mut batch = Vec::with_capacity(count);
+        for (index, bytes) in (0_u64..).zip(records) {
+            let record = Record::parse(bytes).map_err(|error| {
+                Fault::internal(format!(
+                    "topic `{}`: cannot read a record of our own making: {error}",
+                    self.topic.name
+                ))
+            })?;
+            batch.push(Delivered { offset: first.plus(index), attempt: 1, record });
+        }
+        // Only now, so that what cannot be read uses none.
+        self.offsets.take(batch.len() as u64);
+        if !self.cancelled.is_empty() {
+            batch.retain(|it| {
+                it.record.attribute(ROOT).is_none_or(|root| self.cancelled.get(root).is_none())
+            });
+        }
+        for subscription in self.subscriptions.values_mut() {
+            subscription.publish(now, &batch);
+        }
+        Ok(first)
+    }
+}
+
+impl Dispatch for FanoutTopic {
+    /// What is not kept cannot be recognised either, so numbers begin anew at every opening.
+    fn open_producer(&mut self, id: ProducerId, reply: Reply<OpenedProducer>) {
+        let opened = Opened { epoch: 1, last_sequence: 0 };
+        // A client that went away does not want the answer.
+        let _ = reply.send(Ok(OpenedProducer { id, opened }));
+    }
+
+    fn publish(&mut self, batch: PublishBatch) {
+        let PublishBatch { batch, arrived, done, .. } = batch;
+        let first = match self.hand_out(batch.len(), batch.records()) {
+            Ok(first) => first,
+            Err(fault) => return done(Err(BatchFault::Fault(fault))),
+        };
+        let latency = self.deps.clock.elapsed().saturating_sub(arrived);
+        self.metrics.published(batch.len(), batch.byte_len(), latency);
+        // A batch is far below 2^32 records.
+        done(Ok(Appended { first, count: batch.len() as u32 }));
+    }
+
+    fn range(&self) -> Range {
+        Range { start: self.offsets.next(), next: self.offsets.next() }
+    }
+
+    fn admit(
+        &self,
+        now: Tick,
+        consumer: ConsumerId,
+        subscription: &SubscriptionName,
+        kind: Option<SubscriptionType>,
+    ) -> Result<(), Refusal> {
+        let known = self.subscriptions.get(subscription);
+        known.map_or(Ok(()), |known| known.admit(now, consumer, kind.unwrap_or(known.kind)))
+    }
+
+    fn has(&self, subscription: &SubscriptionName) -> bool {
+        self.subscriptions.contains_key(subscription)
+    }
+
+    fn settings_changed(&mut self, _: Tick) {
+        self.dispatch_rate = self.topic.limit(Limit::MaxSubscriptionDispatchRate);
+        for known in self.subscriptions.values_mut() {
+            known.set_rate(self.dispatch_rate);
+        }
+    }
+
+    /// The catalog has nothing for a subscription that keeps nothing, and makes none ahead.
+    fn follow(&mut self, _: Tick, _: &SubscriptionName, _: &catalog::Subscription) {}
+
+    fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
+        let listed =
+            self.subscriptions.iter().filter(|(_, known)| !replies::is_ephemeral(known.id));
+        listed.map(|(name, known)| (name.clone(), known.id)).collect()
+    }
+
+    fn attach(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        wish: &Subscribe,
+        record: &catalog::Subscription,
+    ) {
+        let known = self.subscriptions.entry(wish.subscription.clone()).or_insert_with(|| {
+            FanoutSubscription::load(now, &self.deps, &self.topic, &wish.subscription, record)
+        });
+        known.set_rate(self.dispatch_rate);
+        known.attach(now, &self.signals, consumer, wish.kind, wish.key_filters.clone());
+    }
+
+    fn open(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        subscription: &SubscriptionName,
+        key_filters: &[String],
+        _: Wire,
+    ) -> Result<OpenedStream, Fault> {
+        let cursor = self.offsets.next();
+        let Some(known) = self.subscriptions.get_mut(subscription) else {
+            return Err(self.topic.no_subscription(subscription));
+        };
+        known.attach(now, &self.signals, consumer, known.kind, key_filters.to_vec());
+        let reader = known.open(now, &self.signals, consumer);
+        let (subscription, envelope) = (subscription.clone(), Arc::clone(&known.envelope));
+        Ok(OpenedStream { reader, subscription, envelope, cursor })
+    }
+
+    /// Accepted without effect: nothing is kept that could be settled.
+    fn settle(&mut self, _: Tick, _: &SubscriptionName, claims: Vec<Claim>, done: Settling) {
+        done(Ok(claims.iter().map(|_| Outcome::default()).collect()));
+    }
+
+    /// Nothing is kept that one could go back to.
+    fn seek(
+        &mut self,
+        _: Tick,
+        _: &SubscriptionName,
+        _: Offset,
+        reply: Reply<()>,
+    ) -> Option<Offset> {
+        let _ = reply.send(Err(Fault::precondition(format!(
+            "topic `{}` is NonReliable: its messages are not kept, so no cursor can be put",
+            self.topic.name
+        ))));
+        None
+    }
+
+    fn purge(&mut self, _: Tick, _: Offset, reply: Reply<()>) {
+        let _ = reply.send(Err(Fault::precondition(format!(
+            "topic `{}` is NonReliable: it keeps nothing that could be purged",
+            self.topic.name
+        ))));
+    }
+
+    fn cancel(&mut self, _: Tick, cancelled: &Tombstones) {
+        self.cancelled = cancelled.clone();
+    }
+
+    /// Nothing is kept, so nobody holds anything.
+    fn tasks(&mut self, _: Tick, call: TaskCall, _: &dyn Fn(ConsumerId) -> String) {
+        match call {
+            TaskCall::Interrupted { reply, .. } => drop(reply.send(Ok(0))),
+            TaskCall::Change { reply, .. } => drop(reply.send(Ok(Vec::new()))),
+            TaskCall::Look { reply, .. } => {
+                drop(reply.send(Ok(Seen { consumers: self.connected(), ..Seen::default() })))
+            }
+        }
+    }
+
+    fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {
+        if let Some(mut known) = self.subscriptions.remove(subscription) {
+            known.end_streams(&Ended::Stopped(fault.clone()));
+        }
+    }
+
+    fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
+        // What drained concerns nobody: there are no timers and no room to give back.
+        self.signals.take_drained();
+        for key in self.signals.take_closed() {
+            let mut each = self.subscriptions.values_mut();
+            if let Some(known) = each.find(|known| known.id == key.subscription) {
+                known.closed(now, key);
+            }
+        }
+        self.subscriptions
+            .values()
+            .filter(|known| known.expires_at().is_some_and(|tick| tick <= now))
+            .map(|known| known.name.clone())
+            .collect()
+    }
+
+    /// Nothing is collected.
+    fn flush(&mut self, _: Tick) {}
+
+    fn next_deadline(&self) -> Option<Tick> {
+        self.subscriptions.values().filter_map(FanoutSubscription::expires_at).min()
+    }
+
+    fn subscription_count(&self) -> usize {
+        self.subscriptions.len()
+    }
+
+    fn connected(&self) -> u64 {
+        self.subscriptions.values().map(FanoutSubscription::connected).sum()
+    }
+
+    fn measure(&mut self, _: Tick) -> Sums {
+        self.subscriptions.values().for_each(FanoutSubscription::measure);
+        let subscriptions = self.subscriptions.len() as u64;
+        let lost = self.subscriptions.values().map(FanoutSubscription::lost).sum();
+        let offered = self.offsets.next().0.saturating_mul(subscriptions);
+        let (consumers, finished) = (self.connected(), offered.saturating_sub(lost));
+        Sums { subscriptions, consumers, finished, ..Sums::default() }
+    }
+
+    fn describe(&mut self, _: Tick) -> Vec<SubscriptionDescription> {
+        let next = self.offsets.next();
+        self.subscriptions.values().map(|known| known.describe(next)).collect()
+    }
+
+    fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64) {
+        let known = self.subscriptions.get(subscription);
+        (known.is_some_and(|known| known.is_connected(consumer)), 0)
+    }
+
+    fn stop(&mut self, end: &Ended) {
+        self.subscriptions.values_mut().for_each(|known| known.end_streams(end));
+    }
+}

@@ -1,0 +1,33 @@
+//! Subscriptions for replies: official clients make one for each request, so it must cost next to nothing.
+//!
+//! Law: such a one is in no catalog, and ends with its consumer.
+
+use super::super::{Subscribe, TopicIdentity};
+use danube_broker_telemetry::Clock;
+use danube_catalog::Subscription;
+use danube_core::task::REPLY_SUBSCRIPTION;
+use danube_core::{Delivery, Offset, SubscriptionId};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Their numbers have this bit, which no catalog counts up to.
+const EPHEMERAL: u32 = 1 << 31;
+
+/// What stands for the catalog's record, if the wish is for such a subscription.
+pub(crate) fn ephemeral(topic: &TopicIdentity, wish: &Subscribe) -> Option<Subscription> {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let is_for_replies = wish.subscription.as_str().starts_with(REPLY_SUBSCRIPTION);
+    (is_for_replies && topic.delivery == Delivery::NonReliable).then(|| Subscription {
+        id: SubscriptionId(EPHEMERAL | NEXT.fetch_add(1, Ordering::Relaxed)),
+        kind: wish.kind,
+        start: Offset(0),
+        created_at: Clock::wall(),
+        failure_policy: None,
+        policy_by_hand: false,
+        max_unacked_messages: None,
+        consumers: Default::default(),
+    })
+}
+
+pub(super) fn is_ephemeral(id: SubscriptionId) -> bool {
+    id.0 & EPHEMERAL != 0
+}

@@ -1,0 +1,186 @@
+//! The copy of a message that failed for good, in the topic's dead letters.
+//!
+//! The copy keeps payload, attributes, routing key, schema, publish time and producer name, and
+//! says in eight headers where it comes from. A message that was replayed keeps what it says of
+//! its first failure.
+//!
+//! Law: the copy and the end of the message are one record of the journal. Whenever the broker
+//! dies, both are there or neither is, so there is one copy. Where another broker serves the dead
+//! letters the copy is made first, so there may be two, with the same `x-original-*`.
+
+use super::{Completion, Completions};
+use danube_broker_telemetry::Clock;
+use danube_catalog::is_audit_topic;
+use crate::topic::TopicDeps;
+use crate::topic::{TopicHandle, TopicIdentity};
+use danube_catalog::change::{Change, CreateTopic};
+use danube_core::delivery::{ProgressRecord, Step};
+use danube_core::{
+    Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicName,
+    WalSyncMode,
+};
+use danube_store::TopicLog;
+use danube_wire::peer::Copies;
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::record::{self, Record, header};
+use std::sync::Arc;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+/// The name under which the broker writes dead letters.
+const PRODUCER: &str = "danube-dead-letters";
+
+/// A message that is to be copied.
+pub(super) struct Letter {
+    pub(super) subscription: SubscriptionId,
+    pub(super) name: SubscriptionName,
+    pub(super) offset: Offset,
+    /// Deliveries made.
+    pub(super) attempt: u32,
+    pub(super) reason: Option<String>,
+    /// The dead letters.
+    pub(super) target: Option<TopicName>,
+    pub(super) body: Record,
+}
+
+impl Letter {
+    /// Sends the copy and the end of the message to the log. What comes of it is a
+    /// [`Completion::DeadLettered`]. Must be called after the steps that led to it were recorded,
+    /// so that a cursor that is put later is put after it.
+    pub(super) fn send(
+        self,
+        deps: &Arc<TopicDeps>,
+        topic: &Arc<TopicIdentity>,
+        log: &TopicLog,
+        completions: &Completions,
+    ) {
+        let (subscription, offset) = (self.subscription, self.offset);
+        let completions = completions.clone();
+        let tell = move |result| {
+            completions.send(Completion::DeadLettered { subscription, offset, result });
+        };
+        if let Some(Err(fault)) = self.target.as_ref().map(check_target) {
+            return tell(Err(fault));
+        }
+        if let Some(copies) = self.for_another_broker(deps, topic) {
+            let route = deps.route();
+            tokio::spawn(async move { tell(async { route?.publish(copies).await }.await) });
+            return;
+        }
+        let letters = self.letters(deps, topic);
+        match (letters.and_then(|letters| Ok((letters.hold()?, letters))), &self.target) {
+            (Ok(held), _) => self.append(deps, topic, log, held, tell),
+            (Err(fault), Some(target)) if fault.kind == FaultKind::NotFound => {
+                let (deps, target) = (Arc::clone(deps), target.clone());
+                tokio::spawn(async move { tell(Err(create(&deps, &target).await)) });
+            }
+            (Err(fault), _) => tell(Err(fault)),
+        }
+    }
+
+    /// The copy, if another broker serves the topic that takes it.
+    fn for_another_broker(&self, deps: &TopicDeps, topic: &TopicIdentity) -> Option<Copies> {
+        let view = deps.catalog.view();
+        let target = view.topic(self.target.as_ref()?).filter(|it| it.owner != deps.catalog.node())?;
+        let producer = ProducerId::derive(target.id, PRODUCER);
+        let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
+        Some(Copies { topic: target.id.0, records: vec![copy], ..Copies::default() })
+    }
+
+    /// The topic that takes it.
+    fn letters(&self, deps: &Arc<TopicDeps>, topic: &TopicIdentity) -> Result<TopicHandle, Fault> {
+        let Some(target) = &self.target else {
+            return Err(Fault::precondition(format!(
+                "subscription `{}` of `{}` has no dead-letter topic; set one with \
+                 set-failure-policy",
+                self.name, topic.name
+            )));
+        };
+        let letters = deps.route()?.neighbour(target)?;
+        match letters.identity().delivery {
+            Delivery::Reliable => Ok(letters),
+            Delivery::NonReliable => Err(Fault::precondition(format!(
+                "dead-letter topic `{target}` is NonReliable and keeps nothing; set another with \
+                 set-failure-policy"
+            ))),
+        }
+    }
+
+    fn append(
+        self,
+        deps: &Arc<TopicDeps>,
+        topic: &Arc<TopicIdentity>,
+        log: &TopicLog,
+        (held, letters): (TaskTrackerToken, TopicHandle),
+        tell: impl FnOnce(Result<(), Fault>) + Send + 'static,
+    ) {
+        let target = letters.identity();
+        let producer = ProducerId::derive(target.id, PRODUCER);
+        let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
+        let step = Step::Finished { first: self.offset, end: self.offset.next() };
+        let end = ProgressRecord { subscription: self.subscription, step };
+        // Never answered before it is written: its topic is woken then, and has to find it.
+        let sync = target.wal_sync_mode().max(topic.wal_sync_mode()).max(WalSyncMode::OsCacheFlush);
+        let target = deps.store.topic(target.id, target.epoch);
+        let len = copy.len();
+        let (began, topic) = (deps.clock.elapsed(), Arc::clone(topic));
+        let write = topic.writes.token();
+        target.append_with(vec![copy], vec![(log.clone(), vec![end])], sync, move |result| {
+            let taken = letters.copied(result, 1, len, began);
+            tracing::debug!(topic = %topic.name, offset = %self.offset, taken = taken.is_ok(), "dead-letter copy");
+            tell(taken);
+            drop((held, write));
+        });
+    }
+
+    fn copy(&self, topic: &TopicIdentity, broker_url: &str) -> StreamMessage {
+        let mut message = self.body.to_message(&topic.name, broker_url, self.offset, None);
+        let attributes = &mut message.attributes;
+        // A replayed message says already where it failed first.
+        for (name, value) in [
+            (header::ORIGINAL_TOPIC, topic.name.to_string()),
+            (header::ORIGINAL_TOPIC_OFFSET, self.offset.to_string()),
+            (header::ORIGINAL_PRODUCER_ID, self.body.producer_id().to_string()),
+            (header::ORIGINAL_BROKER_ADDR, broker_url.to_owned()),
+        ] {
+            attributes.entry(name.to_owned()).or_insert(value);
+        }
+        let failure = [
+            (header::ORIGINAL_SUBSCRIPTION, self.name.to_string()),
+            (header::POISON_POLICY, "dead_letter".to_owned()),
+            (header::DELIVERY_ATTEMPT, self.attempt.to_string()),
+        ];
+        attributes.extend(failure.map(|(name, value)| (name.to_owned(), value)));
+        if let Some(reason) = &self.reason {
+            attributes.insert(header::FAILURE_REASON.to_owned(), reason.clone());
+        }
+        message
+    }
+}
+
+/// Dead-letter topics are made with their topic; this is for one that was deleted meanwhile. The
+/// copy is tried again in any case, so the answer is what kept it from being made now.
+async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
+    let change = Change::CreateTopic(CreateTopic {
+        name: target.clone(),
+        partitions: None,
+        intent: None,
+        delivery: Delivery::Reliable,
+        schema_subject: None,
+        dead_letter_topic: None,
+        implicit: true,
+    });
+    match deps.catalog.commit(change).await {
+        Ok(_) => Fault::retry(format!("dead-letter topic `{target}` was gone and is made anew")),
+        Err(fault) => fault,
+    }
+}
+
+/// Refuses an audit log as the target of copies. Earlier versions could store one as a dead-letter topic.
+pub fn check_target(name: &TopicName) -> Result<(), Fault> {
+    if is_audit_topic(name) {
+        return Err(Fault::precondition(format!(
+            "`{name}` is an audit log and takes no dead letters or replays; name another topic"
+        )));
+    }
+    Ok(())
+}

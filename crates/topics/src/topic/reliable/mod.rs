@@ -1,0 +1,556 @@
+//! A topic that delivers at least once: through the log, with acknowledgements.
+//!
+//! Law: a publish is answered by the log and by nobody else, and so is an ack.
+
+mod bodies;
+mod dead_letter;
+mod progress;
+mod roster;
+mod subscription;
+mod tasks;
+mod watch;
+
+pub use dead_letter::check_target;
+use super::claim::{Claim, Settling, Waiting};
+use super::describe::SubscriptionDescription;
+use super::dispatch::{Dispatch, Range, Refusal};
+use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
+use super::publish::append_fault;
+use super::stream::{Ended, Signals, Wire};
+use super::tasks::TaskCall;
+use super::vitals::Sums;
+use super::{Mark, TopicIdentity};
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::metrics::TopicMetrics;
+use crate::topic::TopicDeps;
+use danube_catalog as catalog;
+use danube_catalog::settings::Limit;
+use danube_core::delivery::{Event, ProgressRecord, Step};
+use danube_core::prefetch::Lines;
+use danube_core::{
+    ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
+};
+use danube_store::{ReadBatch, ReadError, TopicLog};
+use dead_letter::Letter;
+use parking_lot::Mutex;
+use progress::ProgressJournal;
+use roster::Roster;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use subscription::{ReliableSubscription, Turn};
+
+/// What comes back to the topic. At most one fetch, one look at
+/// the first message and a few reads of evicted messages per subscription, one restatement, and one dead
+/// letter per message in a window are on their way at a time, which bounds their list.
+enum Completion {
+    Fetched {
+        subscription: SubscriptionId,
+        result: Result<ReadBatch, ReadError>,
+    },
+    /// Evicted messages were read again, from this offset on.
+    Refetched {
+        subscription: SubscriptionId,
+        from: Offset,
+        result: Result<ReadBatch, ReadError>,
+    },
+    /// The first unfinished message was read, for its age.
+    FirstRead {
+        subscription: SubscriptionId,
+        from: Offset,
+        result: Result<ReadBatch, ReadError>,
+    },
+    DeadLettered {
+        subscription: SubscriptionId,
+        offset: Offset,
+        result: Result<(), Fault>,
+    },
+    /// A progress record could not be journaled.
+    ProgressLost,
+    /// The restatement of all progress was journaled.
+    ProgressRestated,
+}
+
+/// The way back to the topic for work that completes elsewhere.
+#[derive(Clone)]
+struct Completions {
+    done: Arc<Mutex<Vec<Completion>>>,
+    signals: Arc<Signals>,
+}
+
+impl Completions {
+    fn new(signals: &Arc<Signals>) -> Completions {
+        Completions { done: Arc::default(), signals: Arc::clone(signals) }
+    }
+
+    fn send(&self, completion: Completion) {
+        self.done.lock().push(completion);
+        self.signals.completed();
+    }
+
+    fn take(&self) -> Vec<Completion> {
+        match self.signals.take_completed() {
+            true => std::mem::take(&mut self.done.lock()),
+            false => Vec::new(),
+        }
+    }
+}
+
+/// A topic that delivers at least once.
+pub(super) struct ReliableTopic {
+    deps: Arc<TopicDeps>,
+    topic: Arc<TopicIdentity>,
+    log: TopicLog,
+    metrics: Arc<TopicMetrics>,
+    signals: Arc<Signals>,
+    subscriptions: Roster,
+    completions: Completions,
+    /// The end of the log as the subscriptions know it.
+    tail: Offset,
+    progress: ProgressJournal,
+    /// Messages that a subscription hands out, per second; 0 is no limit.
+    dispatch_rate: u32,
+    /// Dead letters of this turn.
+    letters: Vec<Letter>,
+    /// The tombstones that its subscriptions were told of.
+    cancelled: catalog::Tombstones,
+    /// How many deliveries the latest of them took away, until somebody asks.
+    interrupted: VecDeque<(Arc<str>, u32)>,
+    /// Which marks the log was given.
+    marks: [bool; Mark::ALL.len()],
+}
+
+impl ReliableTopic {
+    pub(super) fn load(
+        deps: &Arc<TopicDeps>,
+        topic: &Arc<TopicIdentity>,
+        record: &catalog::Topic,
+        metrics: &Arc<TopicMetrics>,
+        signals: &Arc<Signals>,
+    ) -> ReliableTopic {
+        let log = deps.store.topic(topic.id, topic.epoch);
+        let mut loaded = ReliableTopic {
+            deps: Arc::clone(deps),
+            topic: Arc::clone(topic),
+            tail: log.bounds().next,
+            marks: Mark::ALL.map(|mark| mark.is_in(&log)),
+            cancelled: record.cancelled.clone(),
+            interrupted: VecDeque::new(),
+            log,
+            metrics: Arc::clone(metrics),
+            signals: Arc::clone(signals),
+            subscriptions: Roster::default(),
+            completions: Completions::new(signals),
+            progress: ProgressJournal::default(),
+            dispatch_rate: 0,
+            letters: Vec::new(),
+        };
+        let now = deps.clock.now();
+        for mark in Mark::ALL.into_iter().filter(|mark| loaded.marks[*mark as usize]) {
+            signals.mark(mark);
+        }
+        for (name, known) in &record.subscriptions {
+            loaded.insert(now, name, known);
+            if known.kind == SubscriptionType::KeyShared {
+                loaded.remember(name, known);
+            }
+        }
+        loaded.tell_subscriptions();
+        loaded.set_rate(now);
+        loaded
+    }
+
+    fn set_rate(&mut self, now: Tick) {
+        let rate = self.topic.limit(Limit::MaxSubscriptionDispatchRate);
+        if rate == self.dispatch_rate {
+            return;
+        }
+        self.dispatch_rate = rate;
+        self.with_each(now, |known, turn| known.set_rate(turn, rate));
+    }
+
+    /// Tells the log whose unfinished messages it must keep, and how long the others.
+    fn tell_subscriptions(&self) {
+        self.tell_retention();
+        // Before the end of the log is looked at again, so that nothing goes unheard between.
+        self.signals.listen(!self.subscriptions.all().is_empty());
+        let known = self.subscriptions.all().iter();
+        self.log.set_subscriptions(known.map(|known| (known.id, known.start)));
+    }
+
+    fn tell_retention(&self) {
+        let settings = self.topic.settings.load();
+        let is_subscribed = !self.subscriptions.all().is_empty();
+        let has_trees = is_subscribed && self.signals.has(Mark::Trees);
+        self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
+        self.log.set_persistence(settings.persistence.value);
+    }
+
+    /// Attaches the consumers that were there before the last restart: their key filters count
+    /// from the first delivery on, though they are yet to return.
+    fn remember(&mut self, name: &SubscriptionName, record: &catalog::Subscription) {
+        let (now, id) = (self.deps.clock.now(), self.topic.id);
+        self.with(now, name, |subscription, turn| {
+            for (consumer, known) in &record.consumers {
+                let consumer = ConsumerId::derive(id, name.as_str(), consumer.as_str());
+                let filters = known.key_filters.clone();
+                subscription.attach(turn, consumer, record.kind, filters);
+            }
+        });
+    }
+
+    fn insert(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
+        let loaded = ReliableSubscription::load(&self.deps, &self.topic, &self.log, name, record);
+        self.subscriptions.insert(loaded);
+        let cancelled = self.cancelled.clone();
+        self.with(now, name, |known, turn| {
+            known.follow_queue(turn);
+            known.cancel(turn, &cancelled, |_, _| ());
+        });
+    }
+
+    /// Takes in a subscription that is new.
+    fn begin(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
+        self.insert(now, name, record);
+        self.tell_subscriptions();
+        let rate = self.dispatch_rate;
+        self.with(now, name, |known, turn| known.set_rate(turn, rate));
+    }
+
+    /// Runs `act` on the subscription of that name, with what a turn lends it.
+    fn with<T>(
+        &mut self,
+        now: Tick,
+        name: &SubscriptionName,
+        act: impl FnOnce(&mut ReliableSubscription, &mut Turn<'_>) -> T,
+    ) -> Option<T> {
+        self.with_id(now, self.subscriptions.id(name)?, act)
+    }
+
+    /// The same for a subscription known by its number, as completions and streams know it; it may have been removed since.
+    fn with_id<T>(
+        &mut self,
+        now: Tick,
+        id: SubscriptionId,
+        act: impl FnOnce(&mut ReliableSubscription, &mut Turn<'_>) -> T,
+    ) -> Option<T> {
+        let known = self.subscriptions.get_mut(id)?;
+        let turn = &mut Turn {
+            now,
+            topic: &self.topic,
+            log: &self.log,
+            signals: &self.signals,
+            completions: &self.completions,
+            steps: &mut self.progress.steps,
+            waiting: &mut self.progress.waiting,
+            letters: &mut self.letters,
+        };
+        Some(act(known, turn))
+    }
+
+    /// The same for all of them.
+    fn with_each(
+        &mut self,
+        now: Tick,
+        mut act: impl FnMut(&mut ReliableSubscription, &mut Turn<'_>),
+    ) {
+        let turn = &mut Turn {
+            now,
+            topic: &self.topic,
+            log: &self.log,
+            signals: &self.signals,
+            completions: &self.completions,
+            steps: &mut self.progress.steps,
+            waiting: &mut self.progress.waiting,
+            letters: &mut self.letters,
+        };
+        for known in self.subscriptions.all_mut() {
+            act(known, turn);
+        }
+    }
+
+    fn on_tail(&mut self, now: Tick) {
+        let next = self.log.end();
+        if next > self.tail {
+            let before = std::mem::replace(&mut self.tail, next);
+            self.with_each(now, |known, turn| {
+                known.tell_gaps(turn, before);
+                known.step(turn, Event::Tail { next });
+            });
+        }
+    }
+
+    fn on_drained(&mut self, now: Tick) {
+        for key in self.signals.take_drained() {
+            self.with_id(now, key.subscription, |known, turn| known.drained(turn, key));
+        }
+    }
+
+    fn on_completion(&mut self, now: Tick, completion: Completion) {
+        match completion {
+            Completion::Fetched { subscription, result } => {
+                self.with_id(now, subscription, |known, turn| known.fetched(turn, result));
+            }
+            Completion::Refetched { subscription, from, result } => {
+                self.with_id(now, subscription, |known, turn| known.refetched(turn, from, result));
+            }
+            Completion::DeadLettered { subscription, offset, result } => {
+                self.with_id(now, subscription, |known, turn| {
+                    known.dead_lettered(turn, offset, result);
+                });
+            }
+            Completion::FirstRead { subscription, from, result } => {
+                self.with_id(now, subscription, |known, _| known.first_read(from, result));
+            }
+            Completion::ProgressLost => self.progress.lost(now, &self.topic),
+            Completion::ProgressRestated => self.progress.restated(&self.topic),
+        }
+    }
+}
+
+impl Dispatch for ReliableTopic {
+    /// Never asked for: messages for a log go there straight. What is dropped is answered.
+    fn publish(&mut self, batch: PublishBatch) {
+        drop(batch);
+    }
+
+    fn open_producer(&mut self, id: ProducerId, reply: Reply<OpenedProducer>) {
+        let (topic, write) = (Arc::clone(&self.topic), self.topic.writes.token());
+        self.log.open_producer(id, move |result| {
+            let opened = result.map(|opened| OpenedProducer { id, opened });
+            // A client that went away does not want the answer.
+            let _ = reply.send(opened.map_err(|error| append_fault(&topic, &error)));
+            drop(write);
+        });
+    }
+
+    fn range(&self) -> Range {
+        let bounds = self.log.bounds();
+        Range { start: bounds.start, next: bounds.next }
+    }
+
+    fn admit(
+        &self,
+        now: Tick,
+        consumer: ConsumerId,
+        subscription: &SubscriptionName,
+        kind: Option<SubscriptionType>,
+    ) -> Result<(), Refusal> {
+        let known = self.subscriptions.get(subscription);
+        known.map_or(Ok(()), |known| known.admit(now, consumer, kind.unwrap_or(known.kind)))
+    }
+
+    fn settings_changed(&mut self, now: Tick) {
+        self.tell_retention();
+        self.set_rate(now);
+        self.with_each(now, ReliableSubscription::follow_queue);
+    }
+
+    fn follow(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
+        if !self.has(name) {
+            self.begin(now, name, record);
+        }
+        self.with(now, name, |known, turn| known.follow(turn, record));
+    }
+
+    fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
+        self.subscriptions.by_name().map(|known| (known.name.clone(), known.id)).collect()
+    }
+
+    fn has(&self, subscription: &SubscriptionName) -> bool {
+        self.subscriptions.id(subscription).is_some()
+    }
+
+    fn attach(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        wish: &Subscribe,
+        record: &catalog::Subscription,
+    ) {
+        if !self.has(&wish.subscription) {
+            self.begin(now, &wish.subscription, record);
+        }
+        self.with(now, &wish.subscription, |known, turn| {
+            known.attach(turn, consumer, wish.kind, wish.key_filters.clone());
+        });
+    }
+
+    fn open(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        subscription: &SubscriptionName,
+        key_filters: &[String],
+        wire: Wire,
+    ) -> Result<OpenedStream, Fault> {
+        let opened = self.with(now, subscription, |known, turn| {
+            known.attach(turn, consumer, known.kind, key_filters.to_vec());
+            OpenedStream {
+                reader: known.open(turn, consumer, wire),
+                subscription: subscription.clone(),
+                envelope: Arc::clone(&known.envelope),
+                cursor: known.cursor(),
+            }
+        });
+        opened.ok_or_else(|| self.topic.no_subscription(subscription))
+    }
+
+    fn settle(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        claims: Vec<Claim>,
+        done: Settling,
+    ) {
+        if let Err(fault) = self.check_saved(subscription, &claims) {
+            return done(Err(fault));
+        }
+        // What a client speaks of it has taken before.
+        self.on_drained(now);
+        let outcomes = self.with(now, subscription, |known, turn| {
+            claims.iter().map(|claim| known.settle(turn, claim)).collect()
+        });
+        match outcomes {
+            Some(outcomes) => self.progress.waiting.push(Waiting::Claimed(done, outcomes)),
+            None => done(Err(self.topic.no_subscription(subscription))),
+        }
+    }
+
+    fn seek(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        to: Offset,
+        reply: Reply<()>,
+    ) -> Option<Offset> {
+        let old = self.with(now, subscription, |known, turn| known.seek(turn, to));
+        match old {
+            Some(_) => self.progress.waiting.push(Waiting::Moved(reply)),
+            None => {
+                let _ = reply.send(Err(self.topic.no_subscription(subscription)));
+            }
+        }
+        old
+    }
+
+    fn purge(&mut self, now: Tick, to: Offset, reply: Reply<()>) {
+        self.with_each(now, |known, turn| {
+            known.step(turn, Event::Purged { to });
+        });
+        // In one record with the cursors, so that a crash knows of all of it or of nothing.
+        let step = Step::Moved { cursor: to };
+        self.progress.steps.push(ProgressRecord { subscription: SubscriptionId::PURGED, step });
+        self.progress.waiting.push(Waiting::Moved(reply));
+    }
+
+    fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones) {
+        self.on_tombstones(now, cancelled);
+    }
+
+    fn tasks(&mut self, now: Tick, call: TaskCall, name: &dyn Fn(ConsumerId) -> String) {
+        self.on_task_call(now, call, name);
+    }
+
+    fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {
+        if let Some(mut known) = self.subscriptions.remove(subscription) {
+            known.end_streams(&Ended::Stopped(fault.clone()));
+            self.tell_subscriptions();
+        }
+    }
+
+    fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
+        self.note_marks(now);
+        self.on_tail(now);
+        self.on_drained(now);
+        for key in self.signals.take_closed() {
+            self.with_id(now, key.subscription, |known, turn| known.closed(turn, key));
+        }
+        let wall = Clock::wall();
+        self.with_each(now, |known, turn| known.on_deadline(turn, wall));
+        // Reads that memory can serve complete at once, also those that these ones cause.
+        let mut has_more = true;
+        while has_more {
+            has_more = false;
+            for completion in self.completions.take() {
+                self.on_completion(now, completion);
+                has_more = true;
+            }
+            self.with_each(now, |known, turn| has_more |= known.take_cached(turn));
+        }
+        self.with_each(now, |known, turn| known.watch(turn));
+        Vec::new()
+    }
+
+    fn flush(&mut self, now: Tick) {
+        let (topic, log) = (&self.topic, &self.log);
+        let restate = || {
+            let each = self.subscriptions.all().iter();
+            each.flat_map(ReliableSubscription::restate).collect()
+        };
+        self.progress.flush(now, topic, log, &self.completions, restate);
+        for letter in self.letters.drain(..) {
+            letter.send(&self.deps, topic, log, &self.completions);
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Tick> {
+        let own = self.subscriptions.all().iter().filter_map(ReliableSubscription::next_deadline);
+        own.chain(self.progress.next_deadline()).min()
+    }
+
+    fn lines(&self) -> Vec<Lines> {
+        let subscriptions =
+            self.subscriptions.all().iter().take(1).flat_map(ReliableSubscription::lines);
+        [self.log.lines_of_read(), Lines::shared(&self.completions.done)]
+            .into_iter()
+            .chain(subscriptions)
+            .collect()
+    }
+
+    fn subscription_count(&self) -> usize {
+        self.subscriptions.all().len()
+    }
+
+    fn connected(&self) -> u64 {
+        self.subscriptions.all().iter().map(ReliableSubscription::connected).sum()
+    }
+
+    fn measure(&mut self, now: Tick) -> Sums {
+        let mut sums = Sums::default();
+        let tail = self.tail;
+        self.with_each(now, |known, turn| {
+            let stats = known.measure(turn);
+            sums.subscriptions += 1;
+            sums.consumers += stats.consumers;
+            sums.backlog += stats.backlog;
+            sums.unattended += u64::from(stats.backlog > 0 && stats.consumers == 0);
+            sums.in_flight += stats.queued + stats.in_flight;
+            sums.waiting += stats.waiting_redelivery;
+            sums.blocked += stats.blocked;
+            sums.dead_lettering += stats.dead_lettering;
+            sums.finished += tail.0.saturating_sub(stats.backlog);
+        });
+        if self.topic.name.is_dead_letter() {
+            let bounds = self.log.bounds();
+            let replayed = self.log.subscription(SubscriptionId::REPLAY, Offset(0));
+            let waiting = replayed.backlog(bounds.next) - replayed.backlog(bounds.start);
+            self.metrics.dead_letters(waiting);
+        }
+        sums
+    }
+
+    fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription> {
+        // Whoever asks may have published a moment ago.
+        self.on_tail(now);
+        self.subscriptions.by_name().map(|known| known.describe(now)).collect()
+    }
+
+    fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64) {
+        let known = self.subscriptions.get(subscription);
+        known.map_or((false, 0), |known| known.consumer(consumer))
+    }
+
+    fn stop(&mut self, end: &Ended) {
+        self.subscriptions.all_mut().iter_mut().for_each(|known| known.end_streams(end));
+    }
+}

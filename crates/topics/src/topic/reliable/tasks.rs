@@ -1,0 +1,186 @@
+//! What a reliable topic does for tasks beyond delivering them: it tells all its subscriptions the same, and bounds what they
+//! keep together.
+//!
+//! Law: all checkpoints of a topic fit into one frame of the journal, with room to spare; that is how a topic moves.
+
+use super::super::claim::{Claim, Verdict, Waiting};
+use super::super::dispatch::Dispatch;
+use super::super::message::Reply;
+use super::super::tasks::{Seen, SeenTask, TaskCall, Wanted};
+use super::ReliableTopic;
+use super::subscription::ReliableSubscription;
+use crate::Few;
+use danube_broker_telemetry::Clock;
+use crate::topic::Mark;
+use danube_catalog::Tombstones;
+use danube_core::delivery::records::Saved;
+use danube_core::delivery::{Phase, Standing};
+use danube_core::task::CHECKPOINT_LEN_MAX;
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, Tick};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Bytes of the checkpoints, answers and reasons of one topic's unfinished tasks.
+const SAVED_BYTES_MAX: usize = 16 << 20;
+/// Counts of interrupted deliveries that nobody has asked for.
+const INTERRUPTED_MAX: usize = 1_024;
+
+impl ReliableTopic {
+    /// A new mark holds for all subscriptions, also for those that are made later.
+    pub(super) fn note_marks(&mut self, now: Tick) {
+        for mark in Mark::ALL {
+            if self.signals.has(mark) && !std::mem::replace(&mut self.marks[mark as usize], true) {
+                self.progress.steps.push(mark.record());
+                self.tell_retention();
+                self.with_each(now, ReliableSubscription::follow_queue);
+            }
+        }
+    }
+
+    pub(super) fn on_tombstones(&mut self, now: Tick, cancelled: &Tombstones) {
+        // A task may be cancelled by its name a moment after it was published.
+        self.on_tail(now);
+        self.cancelled = cancelled.clone();
+        let mut counts = std::mem::take(&mut self.interrupted);
+        self.with_each(now, |known, turn| {
+            known.cancel(turn, cancelled, |root, count| {
+                counts.extend((count > 0).then(|| (Arc::clone(root), count)))
+            });
+        });
+        counts.drain(..counts.len().saturating_sub(INTERRUPTED_MAX));
+        self.interrupted = counts;
+    }
+
+    pub(super) fn on_task_call(
+        &mut self,
+        now: Tick,
+        call: TaskCall,
+        name: &dyn Fn(ConsumerId) -> String,
+    ) {
+        let wall = Clock::wall();
+        self.with_each(now, |known, _| known.engine.set_clock(now, wall));
+        self.on_tail(now);
+        self.on_drained(now);
+        match call {
+            TaskCall::Interrupted { root, reply } => {
+                let own = self.interrupted.iter().filter(|(of, _)| **of == root);
+                let _ = reply.send(Ok(own.map(|(_, count)| count).sum()));
+                self.interrupted.retain(|(of, _)| **of != root);
+            }
+            TaskCall::Change { subscription, claim, reply } => {
+                self.change(now, subscription, &claim, reply)
+            }
+            TaskCall::Look { wanted, reply } => drop(reply.send(Ok(self.look(now, &wanted, name)))),
+        }
+    }
+
+    fn change(
+        &mut self,
+        now: Tick,
+        only: Option<SubscriptionName>,
+        claim: &Claim,
+        reply: Reply<Vec<SubscriptionName>>,
+    ) {
+        let mut names = only.map_or_else(
+            || self.subscriptions.by_name().map(|it| it.name.clone()).collect(),
+            |it| vec![it],
+        );
+        if let Err(fault) =
+            names.iter().try_for_each(|name| self.check_saved(name, std::slice::from_ref(claim)))
+        {
+            return drop(reply.send(Err(fault)));
+        }
+        names.retain(|name| {
+            self.with(now, name, |known, turn| known.settle(turn, claim))
+                .is_some_and(|it| it.stale.is_empty())
+        });
+        let done = move |result: Result<_, _>| drop(reply.send(result.map(|_| names)));
+        self.progress.waiting.push(Waiting::Claimed(Box::new(done), Few::new()));
+    }
+
+    fn look(&self, now: Tick, wanted: &Wanted, name: &dyn Fn(ConsumerId) -> String) -> Seen {
+        let mut seen = Seen { consumers: self.connected(), ..Seen::default() };
+        for ReliableSubscription { name: subscription, engine, .. } in self.subscriptions.by_name()
+        {
+            seen.backlog += engine.progress().backlog(self.tail);
+            let offsets: BTreeSet<Offset> = match wanted {
+                Wanted::At(offsets) => offsets.iter().copied().collect(),
+                Wanted::Unfinished(len_max) => engine.unfinished(*len_max).collect(),
+            };
+            seen.tasks.extend(offsets.into_iter().map(|offset| {
+                let standing = engine.standing(now, offset);
+                let worker = if let Phase::Running { consumer, .. } = standing.phase {
+                    Some(name(consumer))
+                } else {
+                    None
+                };
+                SeenTask { offset, subscription: Some(subscription.clone()), standing, worker }
+            }));
+        }
+        if self.subscriptions.all().is_empty() {
+            seen.backlog = self.log.count();
+            let offsets = match wanted {
+                Wanted::At(offsets) => offsets.clone(),
+                Wanted::Unfinished(len_max) => {
+                    (self.range().start.0..self.tail.0).take(*len_max).map(Offset).collect()
+                }
+            };
+            let unheard = |offset| SeenTask {
+                offset,
+                subscription: None,
+                standing: Standing::default(),
+                worker: None,
+            };
+            seen.tasks.extend(offsets.into_iter().map(unheard));
+        }
+        seen
+    }
+
+    /// Refuses claims that would have more kept than there is room for. Who replaces a checkpoint by no longer one, or resumes with a
+    /// word, is never refused for that: it is how room is made.
+    pub(super) fn check_saved(
+        &self,
+        subscription: &SubscriptionName,
+        claims: &[Claim],
+    ) -> Result<(), Fault> {
+        let (topic, mut more) = (&self.topic.name, 0);
+        for claim in claims {
+            let (bytes, words) = match &claim.verdict {
+                Verdict::Report(it) => (it.checkpoint.as_deref(), it.status.as_deref()),
+                Verdict::Park(it) => (Some(&*it.default), Some(&*it.reason)),
+                Verdict::Resume(answer) => (Some(&**answer), None),
+                _ => continue,
+            };
+            self.deps.catalog.check_tasks()?;
+            let len = bytes.map_or(0, <[u8]>::len);
+            if len > CHECKPOINT_LEN_MAX {
+                return Err(Fault::invalid(format!(
+                    "topic `{topic}`: a checkpoint or answer has {len} bytes, and at most {CHECKPOINT_LEN_MAX} are allowed; \
+                     keep it elsewhere, and say where"
+                )));
+            }
+            let known = self
+                .subscriptions
+                .get(subscription)
+                .ok_or_else(|| self.topic.no_subscription(subscription))?;
+            let empty = Saved::default().bytes();
+            more += match (&claim.verdict, known.engine.progress().tasks().saved.get(&claim.first))
+            {
+                (Verdict::Report(_), _) if bytes.is_none() && words.is_none() => 0,
+                (Verdict::Report(_), Some(before)) => len.saturating_sub(before.checkpoint.len()),
+                (Verdict::Resume(_), _) => len.saturating_sub(empty),
+                _ => empty + len + words.map_or(0, str::len),
+            };
+        }
+        let kept =
+            self.subscriptions.all().iter().map(|it| it.engine.progress().tasks().saved_bytes);
+        if more > 0 && kept.sum::<usize>() + more > SAVED_BYTES_MAX {
+            return Err(Fault::exhausted(format!(
+                "topic `{topic}`: its unfinished tasks have {} MiB of checkpoints and answers, which is all that a topic \
+                 keeps; make them smaller, or resume or cancel parked tasks",
+                SAVED_BYTES_MAX >> 20
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,122 @@
+//! The task that appends queued audit entries to this broker's audit topic, as a hash chain.
+
+use danube_broker_access::audit::AuditQueue;
+use super::Topics;
+use crate::scan;
+use danube_catalog::audit_topic;
+use danube_catalog::change::CreateTopic;
+use danube_core::name::ProducerName;
+use danube_core::text::message;
+use danube_core::{Delivery, Fault, FaultKind, Intent, Offset, ProducerId, TopicName, WallMs};
+use danube_keys::{AuditEntry, Chain};
+use danube_store::ReadLimit;
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::record::{self, Record};
+use parking_lot::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use tokio::sync::{mpsc, oneshot};
+
+/// As whom the broker writes.
+const PRODUCER: &str = "danube-audit";
+/// Entries that are written at once.
+const GROUP_MAX: usize = 256;
+/// Places at the end of the log where its last line is looked for.
+const LAST_MAX: usize = 2 * GROUP_MAX;
+
+impl Topics {
+    /// Starts the task that writes the audit log. It ends when `self` is dropped.
+    pub fn start_audit_writer(self: &Arc<Self>, queue: AuditQueue) {
+        tokio::spawn(run(Arc::downgrade(self), queue));
+    }
+}
+
+async fn run(topics: Weak<Topics>, mut queue: AuditQueue) {
+    let (mut chain, mut group) = (None, Vec::new());
+    while queue.entries.recv_many(&mut group, GROUP_MAX).await > 0 {
+        let Some(topics) = topics.upgrade() else { return };
+        let (entries, waiting): (Vec<_>, Vec<_>) = group.drain(..).unzip();
+        let written = write(&topics, &mut chain, entries).await;
+        if let Err(fault) = &written {
+            // What is on the disk may be less or more than what was to be there.
+            chain = None;
+            tracing::error!(%fault, "the audit log cannot be written; administration waits for it");
+        }
+        queue.is_failing.store(written.is_err(), Relaxed);
+        for answer in waiting {
+            // A caller that went away does not want it.
+            let _ = answer.send(written.clone());
+        }
+    }
+}
+
+async fn write(
+    topics: &Arc<Topics>,
+    chain: &mut Option<Chain>,
+    entries: Vec<AuditEntry>,
+) -> Result<(), Fault> {
+    let topic = TopicName::parse(&audit_topic(topics.deps.catalog.node()))?;
+    let handle = match topics.get(&topic).await {
+        Err(fault) if fault.kind == FaultKind::NotFound => {
+            topics.deps.catalog.commit_and_wait(create(topic.clone())).await?;
+            topics.get(&topic).await?
+        }
+        found => found?,
+    };
+    let mut next = match chain.take() {
+        Some(chain) => chain,
+        None => last(topics, &topic).await?,
+    };
+    let producer = ProducerId::derive(handle.identity().id, PRODUCER);
+    let records = entries.into_iter().map(|entry| {
+        let publish_time = entry.at.0;
+        let payload = next.add(bounded(entry)).into();
+        record::encode(producer, &StreamMessage { payload, publish_time, ..Default::default() })
+    });
+    let records: Vec<_> = records.collect();
+    handle.publish(producer, ProducerName::parse(PRODUCER)?, &records).await?;
+    *chain = Some(next);
+    Ok(())
+}
+
+/// Escapes, truncates and redacts the fields that may quote a request.
+fn bounded(entry: AuditEntry) -> AuditEntry {
+    AuditEntry {
+        call: message(&entry.call),
+        on: message(&entry.on),
+        why: entry.why.as_deref().map(message),
+        ..entry
+    }
+}
+
+fn create(name: TopicName) -> CreateTopic {
+    CreateTopic {
+        name,
+        partitions: None,
+        intent: Some(Intent::AuditLog),
+        delivery: Delivery::Reliable,
+        schema_subject: None,
+        dead_letter_topic: None,
+        implicit: false,
+    }
+}
+
+/// The chain that the log ends with.
+async fn last(topics: &Topics, name: &TopicName) -> Result<Chain, Fault> {
+    let view = topics.deps.catalog.view();
+    let topic = view.topic(name).ok_or_else(|| Fault::retry("the audit log was removed"))?;
+    let log = topics.log_of(name, topic)?;
+    let bounds = log.bounds();
+    if bounds.start == bounds.next {
+        return Ok(Chain::default());
+    }
+    // Its last offsets may be missing: they were promised and lost with the power.
+    let from = Offset(bounds.next.0.saturating_sub(LAST_MAX as u64)).max(bounds.start);
+    let limit = ReadLimit { records_max: LAST_MAX, bytes_max: usize::MAX };
+    let batch = scan::read(&log, from, limit).await?;
+    let damaged = |why: String| Fault::internal(format!("topic `{name}`: its last line: {why}"));
+    let (_, stored) = batch.records.last().ok_or_else(|| damaged("it is gone".into()))?;
+    let record = Record::parse(stored.clone()).map_err(|error| damaged(error.to_string()))?;
+    Chain::after(&record.payload()).map_err(|error| damaged(error.to_string()))
+}

@@ -1,0 +1,221 @@
+//! Fires the schedules of the topics that this broker serves.
+//!
+//! Each topic that has some has one task, which sleeps until the next is due; the topic need not be loaded meanwhile. What this
+//! leaves to others: when that is ([`Schedule`]).
+//!
+//! A firing counts as a publish by the schedule's creator: it needs that principal's rights, and waits for its quota and for the
+//! topic's rate.
+//!
+//! Law: a firing and the note of its nominal time are one record of the topic's log. Whoever has the message has the note, after
+//! a crash or a failover too, so no time fires twice.
+
+use danube_broker_telemetry::Clock;
+use danube_broker_access::SecurityOptions;
+use danube_broker_registry::Tagged;
+use crate::topic::{Mark, TopicHandle, task_keys};
+use super::Topics;
+use bytes::Bytes;
+use danube_catalog::settings::Limit;
+use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule, Topic};
+use danube_core::delivery::ProgressRecord;
+use danube_core::delivery::records::{Keyed, TaskStep};
+use danube_core::ids::partition_of;
+use danube_core::task::{KeyHash, attribute};
+use danube_core::{Fault, ProducerId, SubscriptionId, TopicId, TopicName, WallMs};
+use danube_wire::limit::check_message_len;
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::record::{self, header};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The name under which the broker publishes them.
+const PRODUCER: &str = "danube-schedules";
+/// Longest wait without a look at the time of day, in milliseconds: it may have been set.
+const LOOK_MS: u64 = 10_000;
+/// Pause after a failure, in milliseconds.
+const AGAIN_MS: u64 = 1_000;
+/// Pause before a firing that exceeded a rate limit is tried again, in milliseconds.
+const THROTTLED_MS: u64 = 200;
+
+/// The topics that have a task, and how that hears of a change.
+#[derive(Default)]
+pub(crate) struct Schedules(Mutex<HashMap<TopicId, watch::Sender<()>>>);
+
+/// A topic is this broker's, and may have other schedules than before.
+pub(crate) fn follow(topics: &Arc<Topics>, topic: &Topic) {
+    let mut running = topics.schedules.0.lock();
+    if let Some(changed) = running.get(&topic.id) {
+        changed.send_replace(());
+    } else if !topic.overrides.schedules.is_empty() {
+        let (changed, changes) = watch::channel(());
+        running.insert(topic.id, changed);
+        tokio::spawn(run(Arc::downgrade(topics), topic.id, changes));
+    }
+}
+
+async fn run(topics: Weak<Topics>, id: TopicId, mut changes: watch::Receiver<()>) {
+    let mut suspended = BTreeSet::new();
+    while let Some(topics) = topics.upgrade().filter(|it| !it.stopping.is_cancelled()) {
+        let wait_ms = match fire(&topics, id, &mut suspended).await {
+            Ok(Some(next)) => next.0.saturating_sub(Clock::wall().0).min(LOOK_MS),
+            Ok(None) => {
+                let mut running = topics.schedules.0.lock();
+                if !changes.has_changed().unwrap_or_default() {
+                    return drop(running.remove(&id));
+                }
+                0
+            }
+            Err(fault) => {
+                tracing::warn!(%fault, "a schedule cannot fire; it is tried again");
+                AGAIN_MS
+            }
+        };
+        drop(topics);
+        let _ = tokio::time::timeout(Duration::from_millis(wait_ms), changes.changed()).await;
+    }
+}
+
+/// Returns why the schedule `name` of `topic` may not fire, or `None` if it may.
+pub fn suspension(
+    security: &SecurityOptions,
+    view: &Catalog,
+    topic: &TopicName,
+    name: &str,
+) -> Option<String> {
+    
+    security
+        .tokens
+        .as_ref()
+        .and_then(|_| view.schedule_suspension(topic, name, &security.super_admins))
+}
+
+/// Fires what is due; answers when the next is, if anything is left to do here. `suspended` has the schedules whose suspension
+/// was logged.
+async fn fire(
+    topics: &Topics,
+    id: TopicId,
+    suspended: &mut BTreeSet<String>,
+) -> Result<Option<WallMs>, Fault> {
+    let view = topics.deps.catalog.view();
+    let ours = view.topic_by_id(id).filter(|(name, it)| {
+        it.owner == topics.deps.catalog.node() && !name.as_str().starts_with(AUDIT_TOPIC)
+    });
+    let Some((name, topic)) = ours else { return Ok(None) };
+    // Each partition knows all schedules, and fires those whose keys it has.
+    let partitions = view.partitions(&name.base());
+    let is_here = |it: &Schedule| {
+        partitions.get(it.key.as_ref().map_or(0, |key| partition_of(key, partitions.len())))
+            == Some(name)
+    };
+    let own = topic.overrides.schedules.iter().filter(|(_, it)| is_here(it));
+    let own: BTreeMap<_, _> =
+        own.map(|(name, it)| (KeyHash::of(&format!("{name} {}", it.when())), (name, it))).collect();
+    let (now, fired) = (Clock::wall(), task_keys(&topics.deps.store.topic(id, topic.epoch)));
+    let removed = fired
+        .keys()
+        .filter(|key| !Mark::ALL.map(Mark::key).contains(key) && !own.contains_key(key));
+    let mut notes: Vec<_> = removed.map(|key| note(*key, None)).collect();
+    let (mut due, logged) = (Vec::new(), std::mem::take(suspended));
+    for (key, &(schedule_name, schedule)) in &own {
+        let Some(last) = fired.get(key) else {
+            // A new one has missed nothing.
+            notes.push(note(*key, Some(now)));
+            continue;
+        };
+        if let Some(why) = suspension(topics.access.security(), &view, name, schedule_name) {
+            if !logged.contains(schedule_name) {
+                tracing::warn!(topic = %name, schedule = schedule_name, "schedule is suspended: {why}; set it again to resume it");
+            }
+            suspended.insert(schedule_name.clone());
+        } else if let Some(nominal) = schedule.due(last.until, now) {
+            due.push(Firing {
+                last: last.until,
+                nominal,
+                key: *key,
+                name: schedule_name,
+                schedule,
+            });
+        }
+    }
+    let mut next = own.values().filter_map(|(_, schedule)| schedule.after(now)).min();
+    if notes.is_empty() && due.is_empty() {
+        return Ok(next);
+    }
+    let handle = topics.get(name).await?;
+    if (handle.identity().id, handle.identity().epoch) != (id, topic.epoch) {
+        // Another broker has had it meanwhile, so the notes are to be read again.
+        return Ok(Some(now));
+    }
+    // Under a rate limit the schedule that has waited longest goes first, so none starves.
+    due.sort_by_key(|firing| firing.last);
+    let mut records = Vec::new();
+    for Firing { nominal, key, name, schedule, .. } in due {
+        let creator = topic.overrides.schedule_creators.get(name);
+        let creator = creator.filter(|_| topics.access.security().tokens.is_some());
+        let quota = || {
+            creator.is_none_or(|creator| {
+                topics.access.quotas().publish(&creator.principal, topics.deps.clock.now(), 1).is_ok()
+            })
+        };
+        if handle.admit_scheduled(quota) {
+            notes.push(note(key, Some(nominal)));
+            records.extend(admitted( &handle, &message(name, schedule, nominal)));
+        } else {
+            let again = WallMs(now.0 + THROTTLED_MS);
+            next = Some(next.map_or(again, |next| next.min(again)));
+        }
+    }
+    if !notes.is_empty() {
+        handle.append_noted(records, notes).await?;
+    }
+    Ok(next)
+}
+
+/// A schedule that is due.
+struct Firing<'a> {
+    /// The nominal time for which it fired last.
+    last: WallMs,
+    nominal: WallMs,
+    key: KeyHash,
+    name: &'a str,
+    schedule: &'a Schedule,
+}
+
+fn note(key: KeyHash, fired: Option<WallMs>) -> ProgressRecord {
+    let keyed = fired.map(|until| Keyed { until, ..Keyed::default() });
+    ProgressRecord { subscription: SubscriptionId::TASKS, step: TaskStep::Keyed(key, keyed).into() }
+}
+
+fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
+    let mut attributes = schedule.attributes.clone();
+    attributes.retain(|name, _| !header::is_reserved(name));
+    attributes.insert(attribute::SCHEDULE.to_owned(), name.to_owned());
+    attributes.insert(attribute::SCHEDULED_FOR.to_owned(), nominal.to_string());
+    StreamMessage {
+        payload: schedule.message.clone().into(),
+        publish_time: Clock::wall().0,
+        producer_name: PRODUCER.to_owned(),
+        attributes,
+        routing_key: schedule.key.clone(),
+        ..StreamMessage::default()
+    }
+}
+
+/// The record of a firing, if its topic takes it. Trying again would not change that.
+fn admitted( handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
+    let tagged = Tagged { schema_id: None, schema_version: None, payload: &message.payload };
+    let attributes = message.attributes.iter().map(|(name, value)| (&**name, &**value));
+    let checked =
+        check_message_len(&handle.identity().name, message, handle.limit(Limit::MaxMessageSize))
+            .and_then(|()| handle.check_schema(tagged))
+            .and_then(|()| handle.admit_task(attributes));
+    if let Err(fault) = checked {
+        tracing::error!(%fault, schedule = message.attributes.get(attribute::SCHEDULE), "a firing is left out");
+        handle.metrics().refused(fault.kind, 1);
+        return None;
+    }
+    Some(record::encode_trusted(ProducerId::derive(handle.identity().id, PRODUCER), message))
+}
