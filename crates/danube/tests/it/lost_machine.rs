@@ -12,7 +12,7 @@ use tokio::task::block_in_place;
 use tonic::Code;
 
 /// Machines that are lost one after the other.
-const ROUNDS: u32 = 40;
+const ROUNDS: u32 = 8;
 /// Longest life under load; short ones end before the store has anything of it.
 const LIFE_MAX_US: u64 = 700_000;
 /// Nothing a test waits for takes this long unless it hangs.

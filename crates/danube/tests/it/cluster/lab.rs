@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-const ROUNDS: u64 = 20;
+const ROUNDS: u64 = FAULTS / 2;
 /// Kinds of rounds; each run of so many has them all.
 const FAULTS: u64 = 18;
 /// Name, intent and persistence.
@@ -70,7 +70,9 @@ fn run((mut cluster, faults): (Cluster, Faults)) {
     let mut left = Vec::new();
     for round in 1..=rounds {
         if left.is_empty() {
-            left.extend(0..FAULTS);
+            // In a short run the two tests split the faults, so that each fault occurs once.
+            let parity = u64::from(cluster.is_secured);
+            left.extend((0..FAULTS).filter(|fault| rounds >= FAULTS || fault % 2 == parity));
         }
         let victim = cluster.owner(TOPICS[random.below(TOPICS.len() as u64) as usize].0);
         let begun = Instant::now();

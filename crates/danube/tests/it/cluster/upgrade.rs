@@ -12,6 +12,18 @@ const PREVIOUS: &str = "5f07a24d5bc08444c345ddb127027d7e5c8a2c9d";
 
 /// Built once from this repository's history, which takes some minutes; only the binary is kept.
 fn previous_binary() -> String {
+    static BINARY: std::sync::LazyLock<String> = std::sync::LazyLock::new(build_previous_binary);
+    BINARY.clone()
+}
+
+/// `cargo xtask verify` runs this test by name in its build phase, so that the compiler does not
+/// compete with tests that have timeouts.
+#[test]
+fn previous_release_builds() {
+    assert!(std::path::Path::new(&previous_binary()).is_file());
+}
+
+fn build_previous_binary() -> String {
     let binary = format!("{}/danube-{PREVIOUS}", env!("CARGO_TARGET_TMPDIR"));
     let build = r#"set -e
         [ -x "$1" ] && exit
