@@ -8,6 +8,7 @@
 use crate::fault::Fault;
 use crate::name::TopicName;
 use crate::policy::FailurePolicy;
+pub use crate::policy::PoisonPolicy;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -95,32 +96,6 @@ impl WalSyncMode {
                 "unknown WAL sync mode `{}`; known are async, os_cache_flush, fsync_batch",
                 text.escape_debug()
             ))),
-        }
-    }
-}
-
-/// What becomes of a message that failed too often.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PoisonPolicy {
-    /// Nothing can fail: the topic is `NonReliable`.
-    None,
-    /// A copy goes to the dead-letter topic, then the cursor moves on.
-    DeadLetter,
-    /// Delivery halts on the message (KeyShared: on its key) until somebody settles it.
-    Block,
-    /// The message counts as done.
-    Drop,
-}
-
-impl PoisonPolicy {
-    /// The stored spelling.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            PoisonPolicy::None => "none",
-            PoisonPolicy::DeadLetter => "dead_letter",
-            PoisonPolicy::Block => "block",
-            PoisonPolicy::Drop => "drop",
         }
     }
 }

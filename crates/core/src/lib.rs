@@ -38,13 +38,15 @@ pub use ids::{
     ConsumerId, Epoch, Incarnation, NodeId, Offset, ProducerId, SchemaId, SubscriptionId, Tick,
     TopicId, WallMs,
 };
-pub use intent::{Delivery, Intent, PoisonPolicy, StreamSettings, WalSyncMode};
+pub use intent::{Delivery, Intent, StreamSettings, WalSyncMode};
 pub use name::{
     BindingId, ConsumerName, NamespaceName, PrincipalName, ProducerName, RoleName,
     SubscriptionName, TopicName,
 };
 pub use pattern::TopicPattern;
-pub use policy::{Backoff, FailurePolicy, PolicySource, PolicySources, SubscriptionType};
+pub use policy::{
+    Backoff, FailurePolicy, PoisonPolicy, PolicySource, PolicySources, SubscriptionType,
+};
 pub use position::Position;
 pub use retention::Retention;
 pub use schema::{Compatibility, Levels, SchemaType, SubjectName, ValidationPolicy};

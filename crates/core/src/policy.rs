@@ -4,9 +4,34 @@
 //! are those of the product's seed.
 
 use crate::fault::Fault;
-use crate::intent::PoisonPolicy;
 use crate::name::TopicName;
 use serde::{Deserialize, Serialize};
+
+/// What becomes of a message that failed too often.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PoisonPolicy {
+    /// Nothing can fail: the topic is `NonReliable`.
+    None,
+    /// A copy goes to the dead-letter topic, then the cursor moves on.
+    DeadLetter,
+    /// Delivery halts on the message (KeyShared: on its key) until somebody settles it.
+    Block,
+    /// The message counts as done.
+    Drop,
+}
+
+impl PoisonPolicy {
+    /// The stored spelling.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            PoisonPolicy::None => "none",
+            PoisonPolicy::DeadLetter => "dead_letter",
+            PoisonPolicy::Block => "block",
+            PoisonPolicy::Drop => "drop",
+        }
+    }
+}
 
 /// Who of a subscription's consumers receives a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
