@@ -14,6 +14,7 @@ pub mod channel;
 pub mod cluster;
 mod command_line;
 mod contract;
+mod describe_cluster;
 mod error;
 mod list;
 pub mod manifest;

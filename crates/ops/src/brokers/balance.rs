@@ -1,7 +1,7 @@
 //! `brokers balance`.
 
 use crate::channel::{self, call};
-use crate::cluster::describe;
+use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;

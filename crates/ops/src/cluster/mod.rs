@@ -12,11 +12,7 @@ mod upgrade_status;
 mod wal;
 pub mod write_buffer;
 
-use crate::channel::{self, call};
-use crate::error::OpError;
 use crate::operation::Output;
-use crate::session::Session;
-use danube_wire::proto::control::{DescribeClusterRequest, DescribeClusterResponse};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -30,12 +26,6 @@ pub use remove_node::RemoveNode;
 pub use status::Status;
 pub use upgrade_status::UpgradeStatus;
 pub use wal::Wal;
-
-/// Everything that a broker tells of its cluster.
-pub(crate) async fn describe(session: &Session) -> Result<DescribeClusterResponse, OpError> {
-    let told = call(session.control().await?.describe_cluster(DescribeClusterRequest {})).await;
-    told.map_err(|status| channel::error("the cluster cannot be described", &status))
-}
 
 /// What holds.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -1,8 +1,8 @@
 //! `cluster status`: how it does, who belongs to it and who leads. A broker that stands alone says so.
 
-use super::describe;
 use crate::brokers::{Broker, brokers};
 use crate::channel::{self, call};
+use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;

@@ -1,6 +1,6 @@
 //! `cluster upgrade-status`.
 
-use super::describe;
+use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
