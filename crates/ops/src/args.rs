@@ -7,22 +7,22 @@ use danube_core::{NamespaceName, SubscriptionName, TopicName, TopicPattern};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
-/// The topic a verb is about.
+/// The topic that an operation acts on.
 #[derive(Debug, Clone, clap::Args)]
 pub struct TopicArg {
-    /// The topic: `/namespace/topic`, `namespace/topic` or, in --namespace, `topic`
+    /// Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
     #[arg(value_name = "TOPIC")]
     topic: String,
-    /// The namespace of a topic that names none
+    /// Namespace to use if the topic name does not include one
     #[arg(long, value_name = "NAMESPACE", default_value = DEFAULT_NAMESPACE)]
     namespace: String,
 }
 
 impl TopicArg {
-    /// The whole name.
+    /// Returns the fully qualified topic name.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage), saying what is wrong with it.
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the topic or namespace name is invalid.
     pub fn name(&self) -> Result<TopicName, OpError> {
         Ok(TopicName::parse(&self.whole()?)?)
     }
@@ -37,10 +37,11 @@ impl TopicArg {
     }
 }
 
-/// The whole name of a topic that stands beside others, where no namespace is given.
+/// Parses a topic name from an argument that has no `--namespace` option. A bare name is placed in
+/// the default namespace.
 ///
 /// # Errors
-/// [`ErrorKind::Usage`](crate::ErrorKind::Usage), saying what is wrong with it.
+/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the name is invalid.
 pub fn topic_name(text: &str) -> Result<TopicName, OpError> {
     TopicArg { topic: text.to_owned(), namespace: default_namespace() }.name()
 }
@@ -49,42 +50,41 @@ fn default_namespace() -> String {
     DEFAULT_NAMESPACE.to_owned()
 }
 
-/// The subscription a verb is about.
+/// The subscription that an operation acts on.
 #[derive(Debug, Clone, clap::Args)]
 pub struct SubscriptionArg {
     #[command(flatten)]
     topic: TopicArg,
-    /// The subscription
+    /// Subscription name
     #[arg(short, long, value_name = "NAME")]
     subscription: String,
 }
 
 impl SubscriptionArg {
-    /// Topic and subscription.
+    /// Returns the topic name and the subscription name.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage), saying what is wrong with them.
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if either name is invalid.
     pub fn names(&self) -> Result<(TopicName, SubscriptionName), OpError> {
         Ok((self.topic.name()?, SubscriptionName::parse(&self.subscription)?))
     }
 
-    /// The same where the topic may be a pattern of many.
+    /// Returns the topic argument as a pattern that may match many topics, and the subscription
+    /// name.
     ///
     /// # Errors
-    /// As [`names`](Self::names).
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the pattern or the name is invalid.
     pub fn patterns(&self) -> Result<(TopicPattern, SubscriptionName), OpError> {
         let pattern = TopicPattern::parse(&self.topic.whole()?)?;
         Ok((pattern, SubscriptionName::parse(&self.subscription)?))
     }
 }
 
-/// `KEY=VALUE`.
+/// A `KEY=VALUE` argument, split at the first `=`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pair {
-    /// What is before the first `=`.
     pub key: String,
-    /// What is behind it.
     pub value: String,
 }
 
@@ -96,7 +96,7 @@ impl std::str::FromStr for Pair {
             Some((key, value)) if !key.is_empty() => {
                 Ok(Pair { key: key.to_owned(), value: value.to_owned() })
             }
-            _ => Err("say what has which value, as KEY=VALUE".to_owned()),
+            _ => Err("expected KEY=VALUE".to_owned()),
         }
     }
 }
@@ -115,10 +115,10 @@ impl From<Pair> for String {
     }
 }
 
-/// Pairs by key.
+/// Collects `KEY=VALUE` arguments into a map.
 ///
 /// # Errors
-/// [`ErrorKind::Usage`](crate::ErrorKind::Usage), naming a key that is there twice.
+/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if a key occurs twice.
 pub fn pairs(pairs: &[Pair]) -> Result<HashMap<String, String>, OpError> {
     let mut found = HashMap::new();
     for Pair { key, value } in pairs {
@@ -129,10 +129,11 @@ pub fn pairs(pairs: &[Pair]) -> Result<HashMap<String, String>, OpError> {
     Ok(found)
 }
 
-/// Pairs as limits by name.
+/// Parses `NAME=N` arguments into a map from limit name to value.
 ///
 /// # Errors
-/// [`ErrorKind::Usage`](crate::ErrorKind::Usage), naming what is no limit or no number.
+/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if a name is not a known limit or a value is not a
+/// `u32`.
 pub fn limits(given: &[Pair]) -> Result<HashMap<String, u32>, OpError> {
     let limit = |(name, value): (String, String)| {
         let name = Limit::parse(&name)?.as_str().to_owned();

@@ -1,6 +1,6 @@
-//! One connection to a server, and what its failures mean to the user.
+//! Connects to a broker and converts gRPC failures into errors for the user.
 //!
-//! Law: no call waits for ever; connecting and every unary call have a time limit.
+//! Invariant: connecting and every unary RPC have a timeout.
 
 use crate::error::OpError;
 use danube_wire::connect::{Cause, Channel, ConnectError, Connector, Credentials};
@@ -9,21 +9,22 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::{Code, Response, Status};
 
-/// What it calls itself, for those who ask a broker who is connected.
+/// Client name sent to the broker, which shows it in `brokers connections`.
 const CLIENT: &str = concat!("danube-admin/", env!("CARGO_PKG_VERSION"));
-/// Longest wait for the answer of a unary call. A broker answers well within it, also while it
-/// loads a topic; the official clients set none.
+/// Timeout for a unary RPC. A broker responds well within it, even while it loads a topic. The
+/// upstream clients set no timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What to do about a token that is missing or wrong.
+/// Hint shown when the token is missing or invalid.
 pub const TOKEN_HELP: &str =
-    "secured brokers are called with https://, --ca FILE and --token-file FILE";
+    "to reach a secured broker, use https://, --ca FILE and --token-file FILE";
 
-/// Connects to `url`, and shows `credentials` there.
+/// Connects to the broker at `url` and authenticates with `credentials`.
 ///
 /// # Errors
-/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) for an address or credentials that cannot be,
-/// [`ErrorKind::Unreachable`](crate::ErrorKind::Unreachable) when nobody answers, or nobody who can be trusted.
+/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the address or credentials are malformed.
+/// [`ErrorKind::Unreachable`](crate::ErrorKind::Unreachable) if the server does not respond or its
+/// certificate is not trusted.
 pub async fn connect(url: &str, credentials: &Credentials) -> Result<Channel, OpError> {
     let credentials = credentials.clone();
     let connector = Connector { client: CLIENT, credentials, ..Connector::default() };
@@ -37,32 +38,33 @@ pub async fn connect(url: &str, credentials: &Credentials) -> Result<Channel, Op
     })
 }
 
-/// Waits for a unary call, but not longer than the limit.
+/// Awaits a unary RPC with the default timeout.
 ///
 /// # Errors
-/// The status of the server, or DEADLINE_EXCEEDED.
+/// The server's status, or `DEADLINE_EXCEEDED` on timeout.
 pub async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
     call_within(CALL_TIMEOUT, call).await
 }
 
-/// The same with a limit of its own, for a call that does a lot.
+/// Awaits a unary RPC with a custom timeout, for long-running calls.
 ///
 /// # Errors
-/// As [`call`].
+/// The server's status, or `DEADLINE_EXCEEDED` on timeout.
 pub async fn call_within<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {
     match tokio::time::timeout(limit, call).await {
         Ok(answer) => answer.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {limit:?}"))),
+        Err(_) => Err(Status::deadline_exceeded(format!("no response within {limit:?}"))),
     }
 }
 
-/// What was made; `None` when it was there already and that is as good.
+/// Returns the response of a create RPC, or `None` if the object already exists and `if_not_exists`
+/// is set.
 ///
 /// # Errors
-/// As [`error`], for any other answer.
+/// Any other failure, converted by [`error`].
 pub fn made<T>(
     doing: &str,
     if_not_exists: bool,
@@ -75,30 +77,32 @@ pub fn made<T>(
     }
 }
 
-/// Whether the same call may well succeed in a moment.
+/// Returns whether the failure is transient, so that a retry may succeed.
 pub fn is_retryable(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted)
         || is_transport(status)
 }
 
-/// Whether the connection broke, rather than the server refused or was not trusted.
+/// Returns whether the connection broke, as opposed to a rejection by the server or an untrusted
+/// certificate.
 fn is_transport(status: &Status) -> bool {
     status.source().is_some_and(|cause| matches!(Cause::of(cause), Cause::Broken(_)))
 }
 
-/// `doing` is what failed, such as ``topic `/n/t` cannot be created``.
+/// Converts a gRPC status into an error with a hint. `context` says what failed, such as
+/// ``topic `/n/t` cannot be created``.
 pub fn error(doing: &str, status: &Status) -> OpError {
     if let Some(cause) = status.source() {
         return match Cause::of(cause) {
             Cause::Untrusted(why) => OpError::unreachable(format!("{doing}: {why}")),
             Cause::Broken(why) => {
                 OpError::unreachable(format!("{doing}: the connection broke: {why}"))
-                    .help("check that the broker runs, and write `https://` if it speaks TLS")
+                    .help("check that the broker is running, and use `https://` if it requires TLS")
             }
         };
     }
     let reason = reason(status);
-    // The broker may have said so itself.
+    // Do not repeat the context if the broker's message already starts with it.
     let told = if reason.starts_with(doing) { reason.into() } else { format!("{doing}: {reason}") };
     let mut error = OpError::refused(told);
     error.not_found = status.code() == Code::NotFound;
@@ -111,7 +115,7 @@ pub fn error(doing: &str, status: &Status) -> OpError {
     }
 }
 
-/// The server's sentence, or the meaning of its code where it gave none.
+/// Returns the status message, or the description of the status code if the message is empty.
 fn reason(status: &Status) -> &str {
     if status.message().is_empty() { status.code().description() } else { status.message() }
 }

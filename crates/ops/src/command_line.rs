@@ -1,7 +1,8 @@
-//! Documents of arguments, as programs and forms send them, and the line that a person would type.
+//! Converts JSON arguments, as sent by MCP clients and console forms, into a call and into the
+//! equivalent `danube ctl` command.
 //!
-//! Law: a document is the line that it stands for, so a program may do what a person may, and the line
-//! that is shown is the call that was made.
+//! Invariant: JSON arguments go through the same parser as the command line, so both accept the
+//! same input and the displayed command is the call that was made.
 
 use crate::contract::is_for_the_command_line;
 use crate::error::OpError;
@@ -12,22 +13,23 @@ use danube_core::text::{message, shell_flag, shell_word};
 use serde_json::{Map, Value};
 use std::error::Error;
 
-/// The text that a person has in a file.
+/// The argument that carries a manifest's text. On the command line it is a file instead.
 const MANIFEST: &str = "manifest";
 
 /// Longest value that a displayed command spells out, in bytes.
 const VALUE_LEN_MAX: usize = 4_096;
 
-/// Arguments that a program knows under other names: an operation's name, then the program's.
+/// Argument renames for an MCP tool, as pairs of the operation's name and the tool's name for the
+/// argument.
 pub(crate) type Renamed = &'static [(&'static str, &'static str)];
 
-/// One value of one argument: its flag, if it has one, and the value, if it takes one.
+/// One command-line argument: its long flag (none if positional) and its value (none for a switch).
 type Word<'a> = (Option<&'a str>, Option<String>);
 
 impl Op {
-    /// `danube ctl topics seek /default/jobs -s workers --to offset:80`, for a document of
-    /// arguments as [`Op::read`] takes it. What is not set is left out. A manifest is a file.
-    /// Secrets are redacted, and a very long value is replaced by its length.
+    /// Returns the `danube ctl` command that is equivalent to the JSON `arguments`. Unset arguments
+    /// are omitted and a manifest is shown as a file. Secrets are redacted, and a very long value
+    /// is replaced by its length.
     pub fn command_line(&self, arguments: &Map<String, Value>) -> String {
         let (noun, verb) = self.spec.path;
         let mut line = String::from("danube ctl");
@@ -55,10 +57,10 @@ impl Op {
         }
     }
 
-    /// A call from a document of arguments, as a program sends it.
+    /// Parses a JSON object of arguments into a call of this operation.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// A usage error if the arguments are invalid.
     pub fn read(&'static self, arguments: Value) -> Result<Call, OpError> {
         match arguments {
             Value::Object(arguments) => self.read_as(&arguments, &[]),
@@ -66,7 +68,8 @@ impl Op {
         }
     }
 
-    /// The same for a program that has other names for some arguments; it is told of them by those.
+    /// Parses JSON arguments like [`Op::read`], but error messages use the argument names in
+    /// `renamed`.
     pub(crate) fn read_as(
         &'static self,
         arguments: &Map<String, Value>,
@@ -89,7 +92,8 @@ impl Op {
     }
 }
 
-/// What a document says, in the order in which it is typed: what has no flag stands first.
+/// Converts JSON arguments to command-line arguments, positional ones first. Default values are
+/// omitted.
 pub(crate) fn words<'a>(command: &'a Command, arguments: &Map<String, Value>) -> Vec<Word<'a>> {
     let (bare, flagged): (Vec<_>, Vec<_>) =
         command.get_arguments().partition(|argument| argument.is_positional());
@@ -114,7 +118,7 @@ pub(crate) fn words<'a>(command: &'a Command, arguments: &Map<String, Value>) ->
     words
 }
 
-/// The values of an argument, each as text.
+/// Returns the values of a JSON argument as strings, flattening arrays.
 fn texts(value: &Value) -> Vec<String> {
     match value {
         Value::Null => Vec::new(),
@@ -124,13 +128,13 @@ fn texts(value: &Value) -> Vec<String> {
     }
 }
 
-/// What is wrong with a call, in the names that a program has for its arguments.
+/// Rewrites a clap error so that it uses JSON argument names instead of command-line flags.
 fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
     let mut flags: Vec<(String, &str)> = command
         .get_arguments()
         .map(|argument| {
             let id = match argument.get_id().as_str() {
-                // A program has no files here.
+                // JSON callers send the manifest's text instead of a file.
                 "file" => MANIFEST,
                 id => id,
             };
@@ -138,7 +142,7 @@ fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
             (argument.to_string(), shown)
         })
         .collect();
-    // `<TOPIC>` is a part of `--to <TOPIC>`.
+    // Replace the longest first, because `<TOPIC>` is a substring of `--to <TOPIC>`.
     flags.sort_by_key(|(flag, _)| std::cmp::Reverse(flag.len()));
     let named = |text: &String| {
         let named =
@@ -158,7 +162,7 @@ fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
         ErrorKind::MissingRequiredArgument => format!("{argument} is missing"),
         ErrorKind::InvalidValue if value.is_empty() => format!("{argument} is empty"),
         ErrorKind::InvalidValue => format!(
-            "{argument} is `{value}`; known are {}",
+            "{argument} is `{value}`; valid values are {}",
             texts(ContextKind::ValidValue).join(", ")
         ),
         ErrorKind::ValueValidation => {
@@ -166,9 +170,9 @@ fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
             format!("{argument} is `{value}`: {}", message(&why))
         }
         ErrorKind::ArgumentConflict => {
-            format!("{argument} and {} do not go together", all(ContextKind::PriorArg))
+            format!("{argument} and {} cannot be used together", all(ContextKind::PriorArg))
         }
-        ErrorKind::TooManyValues => format!("{argument} is either true or false"),
+        ErrorKind::TooManyValues => format!("{argument} must be true or false"),
         _ => {
             let text = error.to_string();
             text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()

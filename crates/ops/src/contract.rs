@@ -1,7 +1,7 @@
-//! What programs must know of an operation's arguments and its result, as JSON Schemas.
+//! JSON Schemas for the arguments and the result of an operation.
 //!
-//! Law: the arguments' schema follows from the command line, so a program and a person are told the
-//! same names, words and help.
+//! The input schema is derived from the clap definition, so MCP tools and the command line have the
+//! same argument names, allowed values and help.
 
 use crate::operation::Op;
 use clap::builder::ValueParser;
@@ -10,19 +10,20 @@ use serde_json::{Map, Value, json};
 use std::any::TypeId;
 
 impl Op {
-    /// The name that programs call it by, such as `topics_create`.
+    /// Returns the operation's identifier for programs, such as `topics_create`.
     pub fn name(&self) -> String {
         let (noun, verb) = self.spec.path;
         let name = if noun.is_empty() { verb.to_owned() } else { format!("{noun}_{verb}") };
         name.replace([' ', '-'], "_")
     }
 
-    /// One sentence of what it does.
+    /// Returns the operation's one-line description.
     pub fn about(&self) -> String {
         self.command().get_about().map(ToString::to_string).unwrap_or_default()
     }
 
-    /// Arguments of which one at least must be there, which a schema that every model takes cannot say.
+    /// Returns the groups of arguments of which at least one is required. The input schema cannot
+    /// express this in a form that every language model accepts.
     pub(crate) fn alternatives(&self) -> Vec<Vec<String>> {
         let command = self.command();
         let groups = command.get_groups().filter(|group| group.is_required_set());
@@ -30,7 +31,7 @@ impl Op {
         ids.map(|ids| ids.filter(|id| !is_for_the_command_line(id)).collect()).collect()
     }
 
-    /// The schema of a document of arguments, as [`Op::read`] takes it.
+    /// Returns the JSON Schema of the arguments that [`Op::read`] accepts.
     pub fn input_schema(&self) -> Map<String, Value> {
         let command = self.command();
         let mut properties = Map::new();
@@ -41,7 +42,7 @@ impl Op {
                 continue;
             }
             properties.insert(id.to_owned(), property(argument));
-            // A person gives a manifest as a file.
+            // clap treats `manifest` as optional only because the command line uses `--file`.
             if argument.is_required_set() || id == "manifest" {
                 required.push(Value::from(id));
             }
@@ -54,8 +55,8 @@ impl Op {
         schema
     }
 
-    /// The schema of a result. A result that is a list is under `result`, for a program wants an
-    /// object.
+    /// Returns the JSON Schema of the result. A result that is not an object is wrapped under the
+    /// key `result`, because MCP requires an object.
     pub fn output_schema(&self) -> Map<String, Value> {
         let mut schema = (self.output)();
         make_portable(&mut schema);
@@ -63,7 +64,7 @@ impl Op {
         if schema.get("type").is_some_and(|kind| kind == "object") {
             return schema;
         }
-        // Definitions are looked for at the top.
+        // References point to `#/$defs`, so the definitions must stay at the root.
         let definitions = schema.remove("$defs");
         let mut whole = Map::new();
         whole.insert("type".into(), "object".into());
@@ -75,15 +76,15 @@ impl Op {
         whole
     }
 
-    /// A result as [`Op::output_schema`] says.
+    /// Wraps a result, if necessary, so that it matches [`Op::output_schema`].
     pub fn structured(&self, data: Value) -> Value {
         let is_object = (self.output)().get("type").is_some_and(|kind| kind == "object");
         if is_object { data } else { json!({ "result": data }) }
     }
 }
 
-/// Brings a schema into the form that every model's tool calling takes: one `type` in a place, no
-/// bare `true`, no sizes of integers, which JSON Schema has no words for.
+/// Rewrites a schema into the subset that the tool-calling APIs of all language models accept: no
+/// `type` arrays, no bare `true` schemas, and no non-standard integer formats.
 fn make_portable(schema: &mut Value) {
     if *schema == Value::Bool(true) {
         *schema = json!({});
@@ -117,7 +118,8 @@ fn make_portable(schema: &mut Value) {
     }
 }
 
-/// What has no meaning for a program: files are the caller's, not the server's.
+/// Returns whether an argument reads local files or environment variables. Remote callers must not
+/// use it, because it would read the server's.
 pub(crate) fn is_for_the_command_line(id: &str) -> bool {
     matches!(id, "file" | "env")
 }
@@ -160,7 +162,7 @@ fn kind(parser: &ValueParser) -> &'static str {
     }
 }
 
-/// Other names of a verb, for the reference.
+/// Returns the aliases of an operation's verb, joined for the Markdown reference.
 pub(crate) fn words(op: &Op) -> String {
     let (noun, verb) = op.spec.path;
     crate::list::aliases(noun, verb).join("`, `")

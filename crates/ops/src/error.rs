@@ -1,32 +1,32 @@
-//! How an operation fails: what kind of failure, one clear sentence, and what to do about it.
+//! The error type of operations: a kind, a one-line message and an optional hint.
 
 use crate::view;
 use danube_core::{Fault, FaultKind, text};
 use std::fmt;
 
-/// What kind of failure, as far as a caller can act on it.
+/// The category of an operation's failure, which determines how the caller should react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// The broker said no.
+    /// The broker rejected the request.
     Refused,
-    /// An argument is wrong.
+    /// An argument is invalid.
     Usage,
-    /// No broker answers.
+    /// No broker could be reached.
     Unreachable,
 }
 
-/// Why an operation did nothing. The constructors escape, truncate and redact what it quotes.
+/// The error of an operation that changed nothing. The constructors escape, truncate and redact the
+/// message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpError {
-    /// What kind of failure.
     pub kind: ErrorKind,
-    /// What failed, on what, and why: lower case, no final dot.
+    /// What failed, on which object, and why. Lower case, without a final period.
     pub message: String,
-    /// What to do next.
+    /// A hint about what the user can do next.
     pub help: Option<String>,
-    /// Whether the broker said no because it does not have what this was about.
+    /// Whether the broker responded with `NOT_FOUND`.
     pub not_found: bool,
-    /// Whether it does not know who asks.
+    /// Whether the broker responded with `UNAUTHENTICATED`.
     pub is_unknown_caller: bool,
 }
 
@@ -41,17 +41,17 @@ impl OpError {
         }
     }
 
-    /// [`ErrorKind::Refused`].
+    /// Creates an error for a request that the broker rejected.
     pub fn refused(message: impl Into<String>) -> OpError {
         OpError::new(ErrorKind::Refused, message)
     }
 
-    /// [`ErrorKind::Usage`].
+    /// Creates an error for an invalid argument.
     pub fn usage(message: impl Into<String>) -> OpError {
         OpError::new(ErrorKind::Usage, message)
     }
 
-    /// [`ErrorKind::Unreachable`].
+    /// Creates an error for a broker that could not be reached.
     pub fn unreachable(message: impl Into<String>) -> OpError {
         OpError::new(ErrorKind::Unreachable, message)
     }
@@ -63,7 +63,7 @@ impl OpError {
         OpError { message: view::message(&(self.message + &lines.collect::<String>())), ..self }
     }
 
-    /// Adds what to do next.
+    /// Adds a hint about what the user can do next.
     #[must_use]
     pub fn help(self, help: impl Into<String>) -> OpError {
         OpError { help: Some(text::message(&help.into())), ..self }
@@ -78,7 +78,8 @@ impl fmt::Display for OpError {
 
 impl std::error::Error for OpError {}
 
-/// A name or a word that somebody typed and that cannot be.
+/// Converts a validation fault, such as an invalid name, to a usage error, and any other fault to a
+/// rejection.
 impl From<Fault> for OpError {
     fn from(fault: Fault) -> OpError {
         match fault.kind {

@@ -1,12 +1,11 @@
-//! Administrative operations, each defined once: its arguments and their help, the permission it
-//! needs, what it may change, an example, what it does, its result and how that is shown.
+//! Administrative operations, each defined once with its arguments, help, required permission,
+//! effect, example and output.
 //!
-//! Every face takes them from [`OPS`]: `danube ctl` today. One folder per noun, one file per verb;
-//! a new operation is a file and a line. What is left to others: where output goes and how the
-//! process exits (the binary), every decision (the broker).
+//! `danube ctl`, the MCP server and the console all take their operations from [`OPS`]. There is
+//! one folder per noun and one file per verb; to add an operation, add a file and a line in `OPS`.
 //!
-//! Law: an operation prints nothing and decides nothing that the broker could; it turns arguments
-//! into requests, and answers into a value.
+//! An operation only turns arguments into requests and responses into a value. It prints nothing,
+//! and leaves every decision that it can to the broker.
 
 pub mod args;
 pub mod brokers;

@@ -1,4 +1,4 @@
-//! The list of all operations, and the command line that follows from it.
+//! The table of all operations, and the `danube ctl` command tree that is built from it.
 
 use crate::operation::{Call, Op};
 use crate::overview::Overview;
@@ -8,31 +8,31 @@ use crate::{
 };
 use clap::{ArgMatches, Command};
 
-/// The things that operations are about, each with a line of help. One of several words stands below the
-/// one without its last.
+/// The command groups and their help lines. A name of several words is a subgroup:
+/// `cluster storage` is nested in `cluster`.
 pub const NOUNS: &[(&str, &str)] = &[
-    ("topics", "Topics and their subscriptions"),
-    ("tasks", "Tasks: what runs, where, how far it has come, and what waits for what"),
-    ("templates", "Templates: what topics are that nobody made before their first use"),
-    ("namespaces", "Namespaces, which topics live in"),
-    ("schemas", "Schemas: subjects, their versions, and what they promise"),
-    ("brokers", "Brokers"),
-    ("cluster", "The cluster that brokers belong to"),
-    ("cluster storage", "Where the log is stored beside the brokers' own disks"),
+    ("topics", "Manage topics and their subscriptions"),
+    ("tasks", "Inspect, cancel, park and schedule tasks"),
+    ("templates", "Manage templates for topics that are created on first use"),
+    ("namespaces", "Manage namespaces, which group topics"),
+    ("schemas", "Manage schema subjects, their versions and compatibility rules"),
+    ("brokers", "Inspect, drain and rebalance brokers"),
+    ("cluster", "Manage cluster membership, settings and upgrades"),
+    ("cluster storage", "Configure remote storage for the log"),
     (
         "cluster write-buffer",
-        "The write buffer, where what was published is until the shared store has it",
+        "Configure the write buffer, which holds messages until they reach remote storage",
     ),
-    ("tier", "What the shared store has of the log"),
-    ("security", "Who may do what"),
-    ("security roles", "Roles: names for permissions that go together"),
-    ("security bindings", "Bindings: who has which roles, and on what"),
-    ("security tokens", "Tokens: how callers show who they are"),
-    ("security audit", "The audit log: who changed what, and who was denied"),
-    ("metadata", "The documents the broker keeps about all of it"),
+    ("tier", "Inspect the use of remote storage"),
+    ("security", "Manage authentication and authorization"),
+    ("security roles", "Manage roles, which are named sets of permissions"),
+    ("security bindings", "Manage bindings, which grant roles to principals within a scope"),
+    ("security tokens", "Issue and revoke authentication tokens"),
+    ("security audit", "Read and verify the audit log of changes and denied requests"),
+    ("metadata", "Read the raw documents in the broker's metadata catalog"),
 ];
 
-/// All operations, in the order of the help.
+/// All operations, in the order in which `--help` lists them.
 pub static OPS: &[Op] = &[
     Op::of::<topics::Create>(),
     Op::of::<topics::Describe>(),
@@ -139,7 +139,8 @@ pub static OPS: &[Op] = &[
     Op::of::<manifest::ListDrift>(),
 ];
 
-/// Other names, as the old tools and people who guess have them: of nouns, and of verbs by noun.
+/// Command aliases as (parent group, name, aliases). They cover the names that the upstream tools
+/// use and common guesses.
 const ALIASES: &[(&str, &str, &[&str])] = &[
     ("", "topics", &["topic"]),
     ("", "namespaces", &["namespace", "ns"]),
@@ -167,19 +168,18 @@ fn with_aliases(command: Command, noun: &str) -> Command {
     command.aliases(aliases(noun, &name).iter().copied())
 }
 
-/// Other names of a noun (of `""`) or of a verb.
+/// Returns the aliases of the command `name` in the group `noun`. The top-level group is `""`.
 pub(crate) fn aliases(noun: &str, name: &str) -> &'static [&'static str] {
     let known = ALIASES.iter().find(|(of, verb, _)| *of == noun && *verb == name);
     known.map_or(&[], |(_, _, aliases)| aliases)
 }
 
-/// Adds all operations to a command line, as `noun verb`.
+/// Adds all operations to `parent` as `noun verb` subcommands.
 pub fn commands(parent: Command) -> Command {
     below(parent, "")
 }
 
-/// Adds what stands below `noun`: other nouns, and its verbs. What is about everything at once is below
-/// none.
+/// Adds the subgroups and operations of the group `noun` to `command`. The top-level group is `""`.
 fn below(command: Command, noun: &str) -> Command {
     let nouns = NOUNS.iter().filter_map(|(name, about)| {
         let (within, last) = name.rsplit_once(' ').unwrap_or(("", name));
@@ -195,10 +195,10 @@ fn below(command: Command, noun: &str) -> Command {
         .subcommands(noun.is_empty().then(serve::verb))
 }
 
-/// The call that a command line with [`commands`] asks for.
+/// Returns the call selected by a command line that was parsed with [`commands`].
 ///
 /// # Errors
-/// What is wrong with it.
+/// A clap error if the operation is unknown or its arguments are invalid.
 pub fn find(matches: &ArgMatches) -> Result<Call, clap::Error> {
     if let Some(refusal) = serve::refusal(matches) {
         return Err(refusal);
@@ -231,7 +231,7 @@ mod tests {
     fn the_list_is_well_formed() {
         commands(Command::new("ctl")).debug_assert();
         let paths: BTreeSet<_> = OPS.iter().map(|op| op.spec.path).collect();
-        assert_eq!(paths.len(), OPS.len(), "each operation is once in the list");
+        assert_eq!(paths.len(), OPS.len(), "an operation is listed twice");
         for op in OPS {
             let (noun, verb) = op.spec.path;
             let is_known = noun.is_empty() || NOUNS.iter().any(|(known, _)| *known == noun);
@@ -314,14 +314,14 @@ mod tests {
             let example = example.filter(|word| !["--dry-run", "--confirm"].contains(word));
             let line = ["ctl"].into_iter().chain(noun.split_whitespace()).chain([verb]);
             let line: Vec<&str> = line.chain(example).collect();
-            // Versions of schemas want --confirm from everybody.
+            // `schemas delete` has no prompt: it always requires --confirm.
             assert_eq!(warning(&line).is_some(), noun != "schemas", "{noun} {verb}");
             assert_eq!(warning(&[&line[..], &["--yes"]].concat()), None, "{noun} {verb}");
         }
         let purge = ["ctl", "topics", "purge", "/default/jobs"];
         assert_eq!(
             warning(&purge).as_deref(),
-            Some("all messages of topic `/default/jobs` will be gone")
+            Some("all messages of topic `/default/jobs` will be deleted")
         );
         assert_eq!(warning(&[&purge[..], &["--dry-run"]].concat()), None);
         let apply = ["ctl", "apply", "-f", "m.yaml"];

@@ -1,7 +1,8 @@
-//! What an operation is, and how the list holds operations of different types.
+//! The [`Operation`] trait, and the type-erased [`Op`] that lets one table hold all operations.
 //!
-//! Law: everything that a face needs of an operation is in its [`Spec`], its arguments' doc
-//! comments and its [`Output`]; no face knows an operation by name.
+//! A front end (CLI, MCP server, console) gets everything that it needs from an operation's
+//! [`Spec`], its argument doc comments and its [`Output`], so it needs no code for a particular
+//! operation.
 
 use crate::error::OpError;
 use crate::session::Session;
@@ -16,95 +17,99 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 
-/// The flag of who agrees beforehand.
+/// Name of the flag that skips the confirmation prompt.
 const YES: &str = "yes";
 
-/// What there is to say about an operation besides its arguments.
+/// Static metadata of an operation: its name, required access, effect and an example.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {
     /// Noun and verb, such as `topics create`.
     pub path: (&'static str, &'static str),
-    /// The call that it makes of the broker, the weightiest one if there are several: it says what a
-    /// caller must be allowed to do.
+    /// The authorization rule of the RPC that the operation calls, or of the most privileged one if
+    /// it calls several.
     pub access: Access,
-    /// What it may change: no more than the call may.
+    /// Whether the operation reads, writes or destroys data. Must not exceed the effect of its RPC.
     pub effect: Effect,
-    /// Arguments of a call that makes sense, as typed after noun and verb.
+    /// Example arguments, as typed after the noun and verb.
     pub example: &'static str,
 }
 
-/// An administrative operation; the type is its arguments, whose doc comments are its help.
+/// An administrative operation. The implementing type holds the arguments, and its doc comments are
+/// the help text.
 pub trait Operation: clap::Args + Send + Sync + 'static {
-    /// What it answers.
     type Output: Output;
-    /// What there is to say about it.
     const SPEC: Spec;
 
-    /// What going back does not undo once it is done, in a sentence, for who is asked whether to go on.
+    /// Returns a description of the operation's irreversible consequences, for the confirmation
+    /// prompt.
     fn warning(&self) -> Option<String> {
         None
     }
 
-    /// Does it.
+    /// Runs the operation against the broker of `session`.
     ///
     /// # Errors
-    /// [`OpError`]: nothing was done, and why. What was done in part is an output that says so.
+    /// An [`OpError`] means that nothing was changed. Partial success is reported through
+    /// [`Output::partial`].
     fn run(self, session: &Session) -> impl Future<Output = Result<Self::Output, OpError>> + Send;
 }
 
-/// The result of an operation: a document by its `Serialize`, and a view for people.
+/// The result of an operation. It is serialized for JSON output and rendered as text for people.
 pub trait Output: Serialize + JsonSchema + Send {
-    /// The view for people, without a line end after the last line; empty when there is nothing.
+    /// Renders the result as text, without a trailing newline. Returns an empty string if there is
+    /// nothing to show.
     fn text(&self) -> String;
 
-    /// Returns whether the view is a document that may be saved to a file. It is never truncated.
+    /// Returns whether the text output is a document that may be saved to a file. A document is
+    /// never truncated.
     fn is_document(&self) -> bool {
         false
     }
 
-    /// What should be known besides, such as that there was more.
+    /// Returns side notes for the user, such as that a list was truncated.
     fn notes(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Whether it is for nobody but who asked, so that no face keeps it.
+    /// Returns whether the result contains a secret, which front ends must not log or store.
     fn is_secret(&self) -> bool {
         false
     }
 
-    /// Whether it is a dry run that would have changed something.
+    /// Returns whether this was a dry run that would have changed something.
     fn pending(&self) -> bool {
         false
     }
 
-    /// What was not done, where the rest was.
+    /// Returns a description of what failed, if the operation only partly succeeded.
     fn partial(&self) -> Option<String> {
         None
     }
 
-    /// Why the answer is no, where somebody asked whether something may be.
+    /// Returns the reason if the operation is a check, such as for compatibility or permission, and
+    /// the check failed.
     fn refused(&self) -> Option<String> {
         None
     }
 }
 
-/// The result of an operation of any type. `data` has whole values; all other text is escaped for
-/// a terminal, and truncated.
+/// The type-erased result of an operation. `data` holds complete values; all other text is escaped
+/// for a terminal and truncated.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Reply {
-    /// The document.
+    /// The result as JSON.
     pub data: Value,
-    /// The view for people.
+    /// The result rendered as text for people.
     pub text: String,
-    /// What should be known besides.
+    /// Side notes for the user, such as that a list was truncated.
     pub notes: Vec<String>,
-    /// What was not done, where the rest was.
+    /// What failed, if the operation only partly succeeded.
     pub partial: Option<String>,
-    /// Whether it is for nobody but who asked.
+    /// Whether the result contains a secret, which must not be logged or stored.
     pub is_secret: bool,
-    /// Whether it was a dry run that would have changed something.
+    /// Whether this was a dry run that would have changed something.
     pub pending: bool,
-    /// Why the answer is no.
+    /// The reason, if the operation is a check and the check failed.
     pub refused: Option<String>,
 }
 
@@ -120,7 +125,8 @@ impl fmt::Debug for Reply {
 
 impl Reply {
     fn of(output: &impl Output) -> Reply {
-        let data = serde_json::to_value(output).expect("plain data with text keys is JSON");
+        let data = serde_json::to_value(output)
+            .expect("operation outputs have string keys and always serialize to JSON");
         Reply {
             data,
             text: match output.is_document() {
@@ -155,20 +161,20 @@ impl<O: Operation> Run for O {
 
 /// An operation with its arguments, ready to run.
 pub struct Call {
-    /// The operation.
     pub op: &'static Op,
     run: Box<dyn Run>,
-    /// Whoever typed it has said so beforehand.
+    /// Whether the user passed `--yes`.
     is_agreed: bool,
 }
 
 impl Call {
-    /// What going back does not undo once it is done, in a sentence, unless whoever typed it has agreed.
+    /// Returns the warning for the confirmation prompt, or `None` if there is none or the user
+    /// passed `--yes`.
     pub fn warning(&self) -> Option<String> {
         if self.is_agreed { None } else { self.run.warning().as_deref().map(view::message) }
     }
 
-    /// Runs it.
+    /// Runs the operation with its arguments.
     ///
     /// # Errors
     /// As [`Operation::run`].
@@ -183,9 +189,8 @@ impl fmt::Debug for Call {
     }
 }
 
-/// An operation of any type, as the list holds it.
+/// A type-erased operation: one entry of the table of all operations.
 pub struct Op {
-    /// What there is to say about it.
     pub spec: Spec,
     augment: fn(Command) -> Command,
     parse: fn(&ArgMatches) -> Result<Box<dyn Run>, clap::Error>,
@@ -193,7 +198,7 @@ pub struct Op {
 }
 
 impl Op {
-    /// The entry of `O`.
+    /// Builds the table entry for the operation type `O`.
     pub(crate) const fn of<O: Operation>() -> Op {
         Op {
             spec: O::SPEC,
@@ -206,27 +211,27 @@ impl Op {
         }
     }
 
-    /// Its command line: the verb with its arguments and their help.
+    /// Returns the operation's clap command: the verb with its arguments and their help.
     pub fn command(&self) -> Command {
         (self.augment)(Command::new(self.spec.path.1))
     }
 
-    /// The same for a shell, where a person is asked before something cannot be undone, and can say yes
-    /// beforehand.
+    /// Returns the clap command for interactive use, with `--yes` added if the operation can delete
+    /// data.
     pub(crate) fn verb(&self) -> Command {
         let command = self.command();
-        // One that wants to be confirmed in any case has a flag for it.
+        // An operation that always requires confirmation defines its own `-y`.
         if !self.removes() || command.get_arguments().any(|known| known.get_short() == Some('y')) {
             return command;
         }
-        let help = "Do it without asking; nobody is asked but at a terminal";
+        let help = "Skip the confirmation prompt, which is shown only at a terminal";
         command.arg(Arg::new(YES).short('y').long(YES).action(ArgAction::SetTrue).help(help))
     }
 
-    /// A call from a command line that [`Op::command`] has parsed.
+    /// Builds a call from arguments that were parsed with [`Op::command`].
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A clap error if the arguments are invalid.
     pub fn parse(&'static self, matches: &ArgMatches) -> Result<Call, clap::Error> {
         let is_agreed = matches.try_get_one(YES).ok().flatten().copied().unwrap_or_default();
         Ok(Call { op: self, run: (self.parse)(matches)?, is_agreed })

@@ -1,4 +1,4 @@
-//! `overview`: what the broker does, what needs attention first, and its topics with figures.
+//! `overview`: shows broker activity, problems that need attention, and statistics per topic.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -12,57 +12,56 @@ use danube_wire::proto::control::{self, OverviewRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Topics that are told unless somebody says how many.
+/// Default number of topics to list.
 const LIMIT_DEFAULT: u32 = 20;
 
-/// Print what the broker does, what needs attention first, and its topics with their figures
+/// Show broker activity, the problems that need attention, and statistics for each topic
 #[derive(Debug, clap::Args)]
 pub struct Overview {
-    /// Only topics whose name has this in it, or that a pattern such as `/agents/**` names; with
-    /// `-part-` in it, partitions
+    /// Show only topics whose name contains this text or matches a pattern such as `/agents/**`;
+    /// include `-part-` to list partitions
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
-    /// Only the topics of this namespace
+    /// Show only the topics in this namespace
     #[arg(long, value_name = "NAMESPACE")]
     namespace: Option<String>,
-    /// In which order: name, or a figure, the highest first [default: backlog]
+    /// Sort by name, or by a statistic in descending order [default: backlog]
     #[arg(long, value_name = "BY", value_parser = ["name", "backlog", "in", "out", "blocked", "consumers", "messages"])]
     sort: Option<String>,
-    /// Pass over this many topics
+    /// Number of topics to skip
     #[arg(long, value_name = "N")]
     skip: Option<u32>,
-    /// Print this many topics at most [default: 20]
+    /// Maximum number of topics to show [default: 20]
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=500))]
     limit: Option<u32>,
 }
 
-/// A broker as it stands.
+/// A snapshot of a broker's activity and topics.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Status {
     broker_id: String,
     version: String,
-    /// In milliseconds since 1970.
+    /// When the broker started, in milliseconds since the Unix epoch.
     started_at: u64,
     now: u64,
-    /// Topics, a partitioned one as one.
+    /// Number of topics; a partitioned topic counts once.
     topics: u64,
     total: Figures,
-    /// The oldest message that somebody has yet to finish, among the topic partitions with the
-    /// largest backlog.
+    /// The oldest unacknowledged message among the topic partitions with the largest backlog.
     oldest: Option<Unfinished>,
-    /// Most urgent first; at most 50.
+    /// Problems that need attention, most urgent first; at most 50.
     attention: Vec<Attention>,
     attention_total: u64,
     log: Log,
-    /// How many topics were found.
+    /// Number of topics that match the search.
     found: u64,
-    /// All that the pattern names that was searched for.
+    /// Totals over all topics that match the search pattern.
     fleet: Option<Row>,
-    /// What a template made is one row, unless something was searched for.
+    /// One row per topic. Without a search, the topics created from one template share a row.
     rows: Vec<Row>,
 }
 
-/// At most about a second old.
+/// Message rates and counts, up to about a second out of date.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 struct Figures {
     in_per_s: f64,
@@ -82,19 +81,19 @@ struct Unfinished {
     topic: String,
     subscription: String,
     offset: u64,
-    /// By the producer's clock, in milliseconds since 1970.
+    /// Publish time by the producer's clock, in milliseconds since the Unix epoch.
     publish_time: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Attention {
-    /// A word for programs, such as `key_blocked` or `dead_letters`.
+    /// Machine-readable problem code, such as `key_blocked` or `dead_letters`.
     code: String,
-    /// Empty where it is about the log, and so about every topic.
+    /// The affected topic; empty if the problem is in the log and so affects every topic.
     topic: String,
     subscription: Option<String>,
     why: String,
-    /// Messages that wait because of it.
+    /// Number of messages held up by the problem.
     backlog: u64,
 }
 
@@ -103,27 +102,28 @@ struct Log {
     files: u64,
     bytes: u64,
     cache_bytes: u64,
-    /// Writes that failed since the start.
+    /// Number of log writes that failed since the broker started.
     failures: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Row {
-    /// Its name, or the pattern of many.
+    /// The topic name, or the pattern if the row covers several topics.
     topic: String,
-    /// How many topics this is about; 0 for just the one.
+    /// Number of topics that the row covers; 0 for a single topic.
     topics: u32,
-    /// 0 for a plain topic.
+    /// Number of partitions; 0 if the topic is not partitioned.
     partitions: u32,
     delivery: String,
     intent: Option<String>,
     wal_sync_mode: String,
-    /// What an acknowledged publish waits for: `none`, `wal`, `wal_shipped` or `tier`.
+    /// Persistence level that a publish reaches before it is acknowledged: `none`, `wal`,
+    /// `wal_shipped` or `tier`.
     persistence: String,
-    /// What an acknowledged publish survives.
+    /// The failures that an acknowledged publish survives.
     survives: String,
     figures: Figures,
-    /// Dead letters of the topic, or in it, that wait to be replayed.
+    /// Dead letters awaiting replay, from this topic or stored in it.
     dead_letters: u64,
 }
 
@@ -146,8 +146,8 @@ impl Operation for Overview {
         };
         let mut control = session.control().await?;
         let answer = call(control.overview(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("the broker cannot be looked over", &status))?;
+        let answer = answer
+            .map_err(|status| channel::error("failed to read the broker overview", &status))?;
         Ok(answer.into())
     }
 }
@@ -255,7 +255,7 @@ impl Output for Status {
         );
         if let Some(oldest) = &self.oldest {
             text += &format!(
-                "\nOldest unfinished: offset {} of {} for {}, published {}",
+                "\nOldest unacknowledged: offset {} of {} for {}, published {}",
                 oldest.offset,
                 oldest.topic,
                 oldest.subscription,

@@ -1,6 +1,4 @@
-//! The reference of all operations, made from the operations themselves.
-//!
-//! Law: nothing is written here that an operation does not say of itself.
+//! Generates the Markdown reference from the operations' own metadata and help.
 
 use crate::contract::words;
 use crate::list::{NOUNS, OPS};
@@ -8,14 +6,14 @@ use crate::operation::Op;
 use crate::tools::{Level, tools};
 use danube_catalog::access::Effect;
 
-/// The page, in Markdown; `docs/reference/operations.md` is this.
+/// Returns the contents of `docs/reference/operations.md`.
 pub fn reference() -> String {
     let mut page =
-        "# Operations\n\nGenerated from `crates/ops`; a test holds it against the code. \
+        "# Operations\n\nGenerated from `crates/ops`; a test checks that it matches the code. \
                     Each operation is a verb of `danube ctl` and a tool of `danube mcp`.\n"
             .to_owned();
-    for (noun, about) in NOUNS.iter().chain(&[("", "Everything at once")]) {
-        let title = if noun.is_empty() { "Everything" } else { noun };
+    for (noun, about) in NOUNS.iter().chain(&[("", "Operations that span all kinds of objects")]) {
+        let title = if noun.is_empty() { "General" } else { noun };
         page += &format!("\n## {title}\n\n{about}.\n");
         for op in OPS.iter().filter(|op| op.spec.path.0 == *noun) {
             page += &section(op);
@@ -28,8 +26,8 @@ fn section(op: &Op) -> String {
     let (noun, verb) = op.spec.path;
     let call = format!("danube ctl {noun} {verb}").replace("  ", " ");
     let effect = match op.spec.effect {
-        Effect::Read => "reads",
-        Effect::Write => "adds or sets",
+        Effect::Read => "only reads",
+        Effect::Write => "creates or changes objects",
         Effect::Destructive => "removes or moves data",
     };
     let tool = tools(Level::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
@@ -76,7 +74,7 @@ mod tests {
         }
     }
 
-    /// The two ways to give arguments must not drift apart.
+    /// Command-line arguments and JSON arguments must accept the same input.
     #[test]
     fn what_an_example_says_a_document_can_say_too() {
         for op in OPS {

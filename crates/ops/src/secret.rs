@@ -2,7 +2,7 @@
 //!
 //! An operation marks such an argument by giving it one of these types, or [`Secret`]. None of them
 //! can be printed, and none fails to parse, because the parser's error would quote the value. Every
-//! interface that shows arguments asks [`Op::redact`] first.
+//! front end that shows arguments calls [`Op::redact`] first.
 
 use crate::args::Pair;
 use crate::error::OpError;
@@ -14,7 +14,7 @@ use danube_core::secret::{REDACTED, redact_url, redact_urls};
 use serde_json::{Map, Value};
 use std::any::TypeId;
 
-/// A manifest that mentions one of these may hold credentials, even if it does not parse.
+/// A manifest that contains one of these words may hold credentials, even if it does not parse.
 const CREDENTIAL_WORDS: [&str; 8] = [
     "object_store",
     "write_buffer",
@@ -26,7 +26,7 @@ const CREDENTIAL_WORDS: [&str; 8] = [
     "session_token",
 ];
 
-/// `NAME=VALUE` for an object store. Most values are keys.
+/// A `NAME=VALUE` option for an object store. The value is often a credential.
 #[derive(Debug, Clone)]
 pub struct SecretOption(Secret);
 
@@ -34,7 +34,7 @@ pub struct SecretOption(Secret);
 #[derive(Debug, Clone)]
 pub struct SecretUrl(Secret);
 
-/// The text of a manifest, which may hold the credentials of a store or a write buffer.
+/// The text of a manifest, which may hold the credentials of an object store or a write buffer.
 #[derive(Debug, Clone)]
 pub struct SecretManifest(Secret);
 
@@ -60,7 +60,7 @@ impl SecretOption {
     /// Returns the names and values of `options`. The caller must not print or log the values.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) for one that is not `NAME=VALUE`.
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if an option is not `NAME=VALUE`.
     pub fn expose_all(options: &[SecretOption]) -> Result<Vec<Pair>, OpError> {
         let expose = |(index, option): (usize, &SecretOption)| {
             let (key, value) = split_option(option.0.expose()).ok_or_else(|| {
@@ -90,7 +90,8 @@ impl SecretManifest {
     }
 }
 
-/// Splits at the first `=`, unless what precedes it is no option name: base64 keys end in `=`.
+/// Splits an option at the first `=`. Returns `None` if the text before it is not a valid option
+/// name, since a bare base64 key also ends in `=`.
 fn split_option(text: &str) -> Option<(&str, &str)> {
     text.split_once('=').filter(|(name, _)| Storage::is_option_name(name))
 }
@@ -136,8 +137,8 @@ fn redact_value(value: &Value, redact: fn(&str) -> String) -> Value {
 }
 
 impl Op {
-    /// Returns a document of arguments with its secrets replaced. The value of an argument that the
-    /// operation does not have is replaced too, because it may be a secret under a misspelt name.
+    /// Returns the JSON arguments with their secrets redacted. The value of an unknown argument is
+    /// redacted too, because it may be a secret under a misspelt name.
     pub fn redact(&self, arguments: &Map<String, Value>) -> Map<String, Value> {
         let command = self.command();
         let redact = |(name, value): (&String, &Value)| {

@@ -1,7 +1,7 @@
-//! A broker's admin port, for as long as one call or one program needs it.
+//! A connection to a broker's admin endpoint, with typed clients for its gRPC services.
 //!
-//! Law: nothing is connected before the first request is ready, so that wrong arguments are told
-//! first; then one connection serves them all.
+//! The connection opens on the first request, so that invalid arguments are reported before
+//! connection errors. All later requests share it.
 
 use crate::channel;
 use crate::error::{ErrorKind, OpError};
@@ -20,34 +20,34 @@ use tokio::sync::OnceCell;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, transport};
 
-/// Bytes of one answer: a peek at messages of any size.
+/// Maximum size of a response in bytes, large enough to peek at messages of any size.
 const ANSWER_LEN_MAX: usize = 64 << 20;
 
-/// In which a broker reads who asks.
+/// Request header that names the user or tool that makes a change.
 const ACTOR_HEADER: &str = "x-danube-actor";
 
-/// A broker's admin port.
+/// A lazily opened connection to a broker's admin endpoint.
 #[derive(Debug, Default)]
 pub struct Session {
-    /// `None` for who is in the broker's own process.
+    /// The broker's address; `None` for an in-process session.
     endpoint: Option<String>,
     /// The address to try if `endpoint` does not serve administration.
     fallback: Option<String>,
     /// Set to `fallback` once the connection goes there.
     fallback_in_use: OnceLock<String>,
     credentials: Credentials,
-    /// Who uses it, for the histories that brokers keep.
+    /// Name of the user or tool that the broker records in its change histories.
     actor: Option<MetadataValue<Ascii>>,
     channel: OnceCell<Channel>,
 }
 
 impl Session {
-    /// The admin port at `endpoint`, for whom `credentials` name; nothing is connected yet.
+    /// Creates a session for the broker at `endpoint`, without connecting yet.
     pub fn new(endpoint: String, credentials: Credentials) -> Session {
         Session { endpoint: Some(endpoint), credentials, ..Session::default() }
     }
 
-    /// The broker at the other end of `channel`, for whom `token` names.
+    /// Creates a session over an in-process `channel`, authenticated with `token`.
     pub fn inside(channel: transport::Channel, token: Option<&str>) -> Session {
         let channel = connect::over(channel, token.map(Token::fixed));
         Session { channel: OnceCell::new_with(Some(channel)), ..Session::default() }
@@ -64,13 +64,14 @@ impl Session {
         self.fallback_in_use.get().map(String::as_str)
     }
 
-    /// Says who uses it; a name that no header can carry is left out.
+    /// Sets the actor name that the broker records for changes. An empty name, or one that is not a
+    /// valid header value, is ignored.
     #[must_use]
     pub fn acting_as(self, name: &str) -> Session {
         Session { actor: name.parse().ok().filter(|_| !name.is_empty()), ..self }
     }
 
-    /// A request that says who asks.
+    /// Wraps `message` in a request that carries the actor header.
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(actor) = &self.actor {
@@ -79,12 +80,13 @@ impl Session {
         request
     }
 
-    /// The connection to the broker that is asked.
+    /// Returns the connection to the broker, opening it on first use.
     pub(crate) async fn channel(&self) -> Result<Channel, OpError> {
         self.channel.get_or_try_init(|| self.connect()).await.cloned()
     }
 
-    /// Connects to the endpoint or to the fallback. If neither works, the error is the endpoint's.
+    /// Connects to the endpoint, or to the fallback. If neither works, returns the result of
+    /// connecting to the endpoint.
     async fn connect(&self) -> Result<Channel, OpError> {
         let endpoint = self.endpoint.as_deref().unwrap_or_default();
         let first = channel::connect(endpoint, &self.credentials).await;
@@ -104,8 +106,8 @@ impl Session {
         first
     }
 
-    /// A connection to another broker of the same cluster, where this one says that it is. From inside one,
-    /// that is the one there is.
+    /// Connects to another broker of the same cluster at its advertised `url`. An in-process
+    /// session returns its own channel instead.
     pub(crate) async fn channel_to(&self, url: &str) -> Result<Channel, OpError> {
         match &self.endpoint {
             Some(endpoint) => {
@@ -115,46 +117,46 @@ impl Session {
         }
     }
 
-    /// The product's own operators' service.
+    /// Returns a client for the native `Control` admin service.
     ///
     /// # Errors
-    /// As [`channel::connect`]; so for the others.
+    /// As [`channel::connect`].
     pub async fn control(&self) -> Result<ControlClient, OpError> {
         Ok(ControlClient::new(self.channel().await?).max_decoding_message_size(ANSWER_LEN_MAX))
     }
 
-    /// The service for tasks.
+    /// Returns a client for the task service.
     pub async fn tasks(&self) -> Result<TasksClient, OpError> {
         Ok(TasksClient::new(self.channel().await?).max_decoding_message_size(ANSWER_LEN_MAX))
     }
 
-    /// The compatible topic service.
+    /// Returns a client for the topic admin service of the compatible API.
     pub async fn topics(&self) -> Result<TopicAdminClient, OpError> {
         Ok(TopicAdminClient::new(self.channel().await?))
     }
 
-    /// The compatible schema registry.
+    /// Returns a client for the schema registry of the compatible API.
     pub async fn schemas(&self) -> Result<SchemaRegistryClient, OpError> {
         let client = SchemaRegistryClient::new(self.channel().await?);
         Ok(client.max_decoding_message_size(ANSWER_LEN_MAX))
     }
 
-    /// The compatible namespace service.
+    /// Returns a client for the namespace admin service of the compatible API.
     pub async fn namespaces(&self) -> Result<NamespaceAdminClient, OpError> {
         Ok(NamespaceAdminClient::new(self.channel().await?))
     }
 
-    /// The compatible cluster service.
+    /// Returns a client for the cluster admin service of the compatible API.
     pub async fn cluster(&self) -> Result<ClusterAdminClient, OpError> {
         Ok(ClusterAdminClient::new(self.channel().await?))
     }
 
-    /// The compatible broker service.
+    /// Returns a client for the broker admin service of the compatible API.
     pub async fn brokers(&self) -> Result<BrokerAdminClient, OpError> {
         Ok(BrokerAdminClient::new(self.channel().await?))
     }
 
-    /// The compatible service for roles, bindings and tokens.
+    /// Returns a client for the compatible API's service for roles, bindings and tokens.
     ///
     /// # Errors
     /// As [`channel::connect`].
@@ -164,7 +166,8 @@ impl Session {
     }
 }
 
-/// Asks a question that every caller may ask. A refusal also shows that the service is there.
+/// Probes for the admin service with `WhoAmI`, which needs no permission. Any response other than
+/// `UNIMPLEMENTED` counts as success.
 async fn serves_administration(channel: Channel) -> bool {
     let answer = channel::call(ControlClient::new(channel).who_am_i(WhoAmIRequest {})).await;
     !answer.is_err_and(|status| status.code() == Code::Unimplemented)

@@ -1,9 +1,10 @@
-//! The operations as tools for programs that talk to people: their names, which arguments they show
-//! under which names, and what may be done by whom.
+//! Exposes the operations as MCP tools: tool names, argument names and access levels.
 //!
-//! An operation is a tool by itself; a line in [`NAMED`] only gives it the name and the argument
-//! names that the existing product has for it. Law: a tool that is not offered cannot be called, and
-//! what destroys or moves data, or changes who may do what, wants a word of confirmation.
+//! Every operation is a tool. An entry in [`TOOL_NAMES`] only gives it the name and argument names
+//! that the upstream Danube project uses.
+//!
+//! Invariant: a tool that is not offered cannot be called, and a call that destroys or moves data
+//! or changes permissions requires explicit confirmation.
 
 use crate::command_line::{Renamed, words};
 use crate::error::OpError;
@@ -13,10 +14,10 @@ use danube_catalog::access::Effect;
 use danube_catalog::manifest::{self, Manifest};
 use serde_json::{Map, Value, json};
 
-/// A path, the tool's name, and arguments that it shows under other names.
+/// An operation's noun and verb, its tool name, and its argument renames.
 type Named = ((&'static str, &'static str), &'static str, Renamed);
 
-/// Operations that have names of their own as tools: path, name, and arguments with other names.
+/// The MCP tool name and argument renames of each operation.
 #[rustfmt::skip]
 const NAMED: &[Named] = &[
     (("topics", "create"), "create_topic", &[("topic", "name")]),
@@ -111,7 +112,7 @@ const NAMED: &[Named] = &[
     (("security bindings", "get"), "get_binding", &[]),
     (("security bindings", "list"), "list_bindings", &[]),
     (("security bindings", "delete"), "delete_binding", &[]),
-    // Signed by the broker: no agent is to be given the secret.
+    // The broker signs the token, so an agent never needs the signing secret.
     (("security tokens", "issue"), "create_token", &[("type", "principal_type")]),
     (("security tokens", "revoke"), "revoke_tokens", &[]),
     (("security audit", "tail"), "get_audit_log", &[]),
@@ -125,8 +126,8 @@ const NAMED: &[Named] = &[
     (("", "drift"), "list_drift", &[]),
 ];
 
-/// Further names that callers may know a tool by, and what its arguments are called then. They are
-/// mentioned, and not listed as tools of their own.
+/// Tool aliases as (alias, tool name, argument renames). An alias can be called and is mentioned in
+/// the tool's description, but is not listed as a tool.
 const ALSO: &[(&str, &str, Renamed)] = &[
     ("analyze_consumer_lag", "explain_consumer_stall", &[]),
     ("apply_manifest", "apply_desired_state", &[]),
@@ -136,57 +137,57 @@ const ALSO: &[(&str, &str, Renamed)] = &[
     ("get_schema_by_id", "get_schema", &[("id", "schema_id")]),
 ];
 
-/// Names under which an earlier release listed a tool, and its current name. They stay listed, because
-/// many clients call only what is listed.
+/// Tool names from earlier releases, each with its current name. They stay listed, because many
+/// clients call only listed tools.
 const EARLIER_TOOLS: &[(&str, &str)] = &[
     ("apply_manifest", "apply_desired_state"),
     ("get_overview", "health_check"),
     ("why_not_delivering", "explain_consumer_stall"),
 ];
 
-/// A tool, an argument's name in an earlier release, and its current name. Both stay in the schema,
-/// because clients validate against it.
+/// Renamed arguments as (tool, name in an earlier release, current name). Both names stay in the
+/// schema, because clients validate against it.
 const EARLIER_ARGUMENTS: &[(&str, &str, &str)] = &[("replay_dlq", "limit", "max_messages")];
 
-/// Arguments that make an operation remove things which without them it would not.
+/// Arguments that make an otherwise harmless operation delete data.
 const REMOVING: &[&str] = &["prune", "prune_allow", "replace", "force"];
 
-/// The argument that confirms, and its short name.
+/// The name of the confirmation argument, followed by its short alias.
 const CONFIRM: [&str; 2] = ["confirm_destructive", "confirm"];
 
-/// What a caller may do.
+/// The access level of an MCP client, which decides which tools it is offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Look.
+    /// Only tools that read.
     ReadOnly,
-    /// Look, create and set.
+    /// Tools that read, create objects and change settings.
     Default,
-    /// Everything, with a confirmation for what destroys or moves data.
+    /// All tools. Calls that destroy or move data require confirmation.
     Destructive,
 }
 
 impl Level {
-    /// One sentence that tells a caller what it may do.
+    /// Returns a description of this access level for the MCP client.
     pub fn about(self) -> &'static str {
         match self {
             Level::ReadOnly => "Read-only: tools that change anything are not offered.",
             Level::Default => {
-                "You may read, create and set policies. Tools that destroy or move data (delete, \
-                 unsubscribe, seek, replay, prune) or change who may do what are not offered; the \
-                 operator can allow them with --allow-destructive."
+                "You may read, create and set policies. Tools that destroy or move data \
+                 (delete, unsubscribe, seek, replay, prune) or change permissions are not \
+                 offered; the operator can allow them with --allow-destructive."
             }
             Level::Destructive => {
-                "You may do everything. Tools that destroy or move data, or change who may do what, \
-                 need the argument `confirm_destructive: true`, except for a dry run; ask the user \
-                 first."
+                "You may do everything. Tools that destroy or move data, or change \
+                 permissions, need the argument `confirm_destructive: true`, except for a dry \
+                 run; ask the user first."
             }
         }
     }
 }
 
 impl Op {
-    /// Whether a call with these arguments removes or moves data, so that a caller should have been
-    /// asked first. A dry run does not.
+    /// Returns whether a call with these arguments deletes or moves data, and so needs
+    /// confirmation. A dry run does not.
     pub fn destroys(&self, arguments: &Map<String, Value>) -> bool {
         let command = self.command();
         let line = words(&command, arguments);
@@ -196,8 +197,9 @@ impl Op {
         removes && !is_given("dry-run")
     }
 
-    /// Whether a call with these arguments changes who may do what. That is as grave as destroying: a
-    /// message that an agent reads may ask it to.
+    /// Returns whether a call with these arguments changes permissions. This is guarded like a
+    /// destructive call, because a message that an agent reads could contain a prompt injection
+    /// that requests it.
     fn gives_rights(&self, arguments: &Map<String, Value>) -> bool {
         let command = self.command();
         let line = words(&command, arguments);
@@ -216,7 +218,7 @@ impl Op {
             && self.spec.access.call.starts_with("/danube_admin.SecurityAdmin/")
     }
 
-    /// Whether there are arguments with which it removes or moves data.
+    /// Returns whether any combination of arguments makes the operation delete or move data.
     pub(crate) fn removes(&self) -> bool {
         let command = self.command();
         let mut arguments = command.get_arguments();
@@ -226,16 +228,15 @@ impl Op {
     }
 }
 
-/// An operation as a tool.
+/// An operation exposed as an MCP tool.
 #[derive(Debug, Clone, Copy)]
 pub struct Tool {
-    /// The operation.
     pub op: &'static Op,
     renamed: Renamed,
     name: Option<&'static str>,
 }
 
-/// The tools that a caller of this level is offered.
+/// Returns the tools that are offered at an access level.
 pub fn tools(level: Level) -> impl Iterator<Item = Tool> {
     let allowed = move |op: &&Op| match op.spec.effect {
         Effect::Read => true,
@@ -246,7 +247,8 @@ pub fn tools(level: Level) -> impl Iterator<Item = Tool> {
     OPS.iter().filter(allowed).map(Tool::of)
 }
 
-/// Returns what `tools/list` shows: [`tools`], then those of them that have an earlier name under it.
+/// Returns the entries of `tools/list`: [`tools`], followed by the same tools under their names
+/// from earlier releases.
 pub fn listed_tools(level: Level) -> impl Iterator<Item = Tool> {
     let earlier = EARLIER_TOOLS.iter().filter_map(move |(earlier, current)| {
         let tool = tools(level).find(|tool| tool.name == Some(current))?;
@@ -255,7 +257,7 @@ pub fn listed_tools(level: Level) -> impl Iterator<Item = Tool> {
     tools(level).chain(earlier)
 }
 
-/// The tool of that name, if a caller of this level is offered it.
+/// Looks up a tool by name or alias. Returns `None` if it is not offered at this access level.
 pub fn tool(level: Level, name: &str) -> Option<Tool> {
     if let Some(found) = listed_tools(level).find(|tool| tool.name() == name) {
         return Some(found);
@@ -274,12 +276,12 @@ impl Tool {
         }
     }
 
-    /// Its name.
+    /// Returns the tool's name in MCP.
     pub fn name(&self) -> String {
         self.name.map_or_else(|| self.op.name(), str::to_owned)
     }
 
-    /// What it does, what it cannot do without, and its other names.
+    /// Returns the tool's description, including its required alternatives and its aliases.
     pub fn about(&self) -> String {
         if let Some((_, current)) = EARLIER_TOOLS.iter().find(|(name, _)| self.name == Some(name)) {
             return format!("The earlier name of `{current}`; prefer that tool");
@@ -297,18 +299,18 @@ impl Tool {
         about
     }
 
-    /// Whether it has a name in [`NAMED`].
+    /// Returns whether the tool has an entry in [`TOOL_NAMES`].
     #[cfg(test)]
     fn is_named(&self) -> bool {
         self.name.is_some()
     }
 
-    /// What a caller calls an argument.
+    /// Maps an operation's argument name to the name that the tool exposes.
     fn shown<'a>(&self, own: &'a str) -> &'a str {
         self.renamed.iter().find(|(known, _)| *known == own).map_or(own, |(_, shown)| shown)
     }
 
-    /// The schema of its arguments for a caller of `level`.
+    /// Returns the JSON Schema of the tool's arguments at an access level.
     pub fn input_schema(&self, level: Level) -> Map<String, Value> {
         let mut schema = self.op.input_schema();
         let removes = self.op.removes() || self.op.is_about_rights();
@@ -319,7 +321,7 @@ impl Tool {
             if level < Level::Destructive && removes {
                 properties.retain(|name, _| !REMOVING.contains(&name.as_str()));
             } else if removes {
-                let help = "Must be true, once the user has agreed; a dry run needs none";
+                let help = "Set to true after the user has agreed; not needed for a dry run";
                 let confirm = json!({"type": "boolean", "description": help});
                 properties.insert(CONFIRM[0].to_owned(), confirm);
                 add_earlier_name(properties, CONFIRM[1], CONFIRM[0]);
@@ -349,11 +351,11 @@ impl Tool {
         arguments.keys().map(|name| (name.clone(), redacted[&own(name)].clone())).collect()
     }
 
-    /// The call that these arguments ask for.
+    /// Validates the arguments of a tool call and builds the operation call.
     ///
     /// # Errors
-    /// An argument that is not known or not allowed, a confirmation that is missing, or what is
-    /// wrong with the arguments.
+    /// A usage error if an argument is unknown, invalid or not allowed at this level, or if a
+    /// required confirmation is missing.
     pub fn call(&self, level: Level, arguments: Map<String, Value>) -> Result<Call, OpError> {
         let name = self.name();
         let schema = self.input_schema(level);
@@ -385,22 +387,21 @@ impl Tool {
         }
         let gives_rights = self.op.gives_rights(&own);
         if gives_rights && level < Level::Destructive {
-            return Err(OpError::usage(format!("`{name}` may not change who may do what"))
+            return Err(OpError::usage(format!("`{name}` is not allowed to change permissions"))
                 .help("the operator can allow it with --allow-destructive"));
         }
         if (gives_rights || self.op.destroys(&own)) && !is_confirmed {
-            let what =
-                if gives_rights { "changes who may do what" } else { "destroys or moves data" };
+            let what = if gives_rights { "changes permissions" } else { "destroys or moves data" };
             return Err(OpError::usage(format!("`{name}` {what} and was not confirmed"))
                 .help(format!("ask the user, then call it again with `{}: true`", CONFIRM[0])));
         }
-        // Some operations ask for it themselves.
+        // Some operations have a `confirm` argument of their own.
         own.insert(CONFIRM[1].to_owned(), is_confirmed.into());
         self.op.read_as(&own, self.renamed)
     }
 }
 
-/// Lists the argument `current` under the name `earlier` too.
+/// Adds `earlier` to the schema as an alias of the argument `current`.
 fn add_earlier_name(properties: &mut Map<String, Value>, earlier: &str, current: &str) {
     if let Some(mut property) = properties.get(current).cloned() {
         property["description"] = format!("The earlier name of `{current}`").into();
@@ -457,7 +458,7 @@ mod tests {
         assert!(apply.call(Level::Destructive, arguments(dry)).is_ok());
     }
 
-    /// The existing product's documentation has these documents.
+    /// These arguments follow the upstream Danube project's documentation.
     #[test]
     fn the_arguments_of_the_seed_are_taken_as_they_are() {
         for (name, arguments) in [
@@ -515,7 +516,7 @@ mod tests {
         assert!(error.message.contains("was not confirmed"), "{error}");
         let ann = json!({"subject": "ann", "confirm_destructive": true});
         assert!(token.call(Level::Destructive, arguments(ann)).is_ok());
-        // Nor by the way around.
+        // A manifest that declares roles is guarded in the same way.
         let apply = tool(Level::Default, "apply_desired_state").expect("a tool");
         let manifest = "roles:\n  - name: all\n    permissions: [ManageCluster]\n";
         for manifest in [json!(manifest), json!([manifest])] {

@@ -1,17 +1,17 @@
-//! Pieces of a view for people: tables, text on one line, bytes as text.
+//! Helpers for text output: tables, escaping, truncation and payload display.
 
 use danube_core::text;
 
-/// Longest cell of a table, in bytes. Every valid name fits.
+/// Maximum length of a table cell in bytes. Every valid name fits.
 const CELL_LEN_MAX: usize = 2_048;
-/// Widest column, in characters. A longer cell shifts the rest of its own row only.
+/// Maximum column width in characters. A longer cell shifts only the rest of its own row.
 const COLUMN_WIDTH_MAX: usize = 256;
-/// Longest line of a view that is not a document, in bytes.
+/// Maximum length in bytes of a line of text output, except in documents.
 const LINE_LEN_MAX: usize = 16 << 10;
-/// Most lines of an error or a note.
+/// Maximum number of lines in an error or a note.
 const MESSAGE_LINES_MAX: usize = 200;
 
-/// A payload as text: itself where it is UTF-8, else base64; and which of the two.
+/// Returns a payload as text together with its encoding: `text` if it is UTF-8, otherwise `base64`.
 pub fn payload(bytes: &[u8]) -> (String, &'static str) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (text.to_owned(), "text"),
@@ -19,7 +19,7 @@ pub fn payload(bytes: &[u8]) -> (String, &'static str) {
     }
 }
 
-/// A time in milliseconds since 1970, as RFC 3339 has it.
+/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp.
 pub fn time(ms: u64) -> String {
     danube_core::position::Rfc3339(danube_core::WallMs(ms)).to_string()
 }
@@ -34,7 +34,7 @@ pub(crate) fn lines(lines: &[String]) -> String {
     lines.iter().map(|line| text::escape_line(line)).collect::<Vec<_>>().join("\n")
 }
 
-/// Escapes and truncates each line of a finished view.
+/// Escapes and truncates each line of rendered text output.
 pub(crate) fn bounded(view: &str) -> String {
     let lines = view.split('\n').map(|line| text::excerpt(line, LINE_LEN_MAX));
     lines.collect::<Vec<_>>().join("\n")
@@ -51,7 +51,7 @@ pub(crate) fn message(message: &str) -> String {
     shown.join("\n")
 }
 
-/// Base64 with padding (RFC 4648, section 4).
+/// Encodes bytes as base64 with padding (RFC 4648, section 4).
 pub fn base64(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
@@ -67,24 +67,24 @@ pub fn base64(bytes: &[u8]) -> String {
     text
 }
 
-/// Rows under headings, aligned by hand with two spaces between columns.
+/// A text table with a header row and left-aligned columns, separated by two spaces.
 #[derive(Debug)]
 pub struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A table with these headings and no rows yet.
+    /// Creates an empty table with these column headings.
     pub fn new(headings: &[&str]) -> Table {
         Table { rows: vec![headings.iter().map(|heading| (*heading).to_owned()).collect()] }
     }
 
-    /// Adds one row, which has as many cells as there are headings. Each is escaped and truncated.
+    /// Adds a row with one cell per heading. Each cell is escaped and truncated.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().map(|cell| text::excerpt(&cell, CELL_LEN_MAX)).collect());
     }
 
-    /// The whole table, without a line end after the last row.
+    /// Renders the table, without a trailing newline.
     pub fn render(&self) -> String {
         let columns = self.rows[0].len();
         let width_of = |column: usize| {
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(short.len(), COLUMN_WIDTH_MAX + "  2".len());
     }
 
-    /// The vectors of RFC 4648, section 10.
+    /// Uses the test vectors of RFC 4648, section 10.
     #[test]
     fn base64_matches_its_published_vectors() {
         let encoded: Vec<String> =

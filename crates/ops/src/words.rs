@@ -1,7 +1,7 @@
-//! Arguments that are a word of a closed list.
+//! Value parsers for arguments that take one of a fixed set of values.
 //!
-//! Law: whoever may choose is told the list, be it a shell, a form or a program; and whatever else the
-//! broker takes for one of its words is taken too.
+//! The canonical values are shown in help, shell completion, console forms and JSON Schemas. Other
+//! spellings that the broker accepts are accepted too.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use danube_catalog::access::Permission;
@@ -13,7 +13,7 @@ use danube_core::schema::{Compatibility, JsonLevel, ProtobufLevel, SchemaType};
 use danube_core::task::{STATES, has_ended};
 use std::ffi::OsStr;
 
-/// The words, and what is taken for one of them.
+/// A clap value parser that lists canonical values and also accepts their alternative spellings.
 #[derive(Debug, Clone)]
 pub(crate) struct Words {
     known: PossibleValuesParser,

@@ -1,4 +1,4 @@
-//! `brokers activate`.
+//! `brokers activate`: lets a broker receive topics.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,18 +9,18 @@ use danube_wire::proto::danube_admin::ActivateBrokerRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Have a broker take topics, which was drained or has just joined
+/// Allow topics to be assigned to a broker that was drained or has just joined
 #[derive(Debug, clap::Args)]
 pub struct Activate {
-    /// The broker, as `danube ctl brokers list` shows it
+    /// Broker ID, as shown by `danube ctl brokers list`
     #[arg(long, value_name = "ID")]
     broker_id: u64,
-    /// Why, for who asks later
+    /// Reason to record with the change
     #[arg(long, value_name = "TEXT", default_value = "")]
     reason: String,
 }
 
-/// The broker.
+/// The broker that was activated.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Activated {
     broker_id: u64,
@@ -40,13 +40,13 @@ impl Operation for Activate {
         let mut brokers = session.brokers().await?;
         let request = ActivateBrokerRequest { broker_id: broker_id.to_string(), reason };
         let done = call(brokers.activate_broker(session.request(request))).await;
-        done.map_err(|status| channel::error("no broker was activated", &status))?;
+        done.map_err(|status| channel::error("failed to activate the broker", &status))?;
         Ok(Activated { broker_id })
     }
 }
 
 impl Output for Activated {
     fn text(&self) -> String {
-        format!("broker {} takes topics", self.broker_id)
+        format!("broker {} is active and accepts topics", self.broker_id)
     }
 }

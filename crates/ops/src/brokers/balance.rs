@@ -1,4 +1,4 @@
-//! `brokers balance`.
+//! `brokers balance`: shows the load distribution across brokers.
 
 use crate::channel::{self, call};
 use crate::describe_cluster::describe;
@@ -16,12 +16,12 @@ use tonic::Code;
 #[derive(Debug, clap::Args)]
 pub struct Balance {}
 
-/// How they are spread.
+/// Distribution of load across the brokers.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Spread {
-    /// What a load is.
+    /// The strategy that defines how a broker's load is measured.
     assignment_strategy: String,
-    /// Standard deviation by mean: 0 is even.
+    /// Standard deviation of the load divided by its mean; 0 means perfectly even.
     coefficient_of_variation: f64,
     mean_load: f64,
     max_load: f64,
@@ -30,15 +30,15 @@ pub struct Spread {
     brokers: Vec<Load>,
 }
 
-/// One broker.
+/// The load of one broker.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Load {
     broker_id: u64,
     load: f64,
     topic_count: u32,
-    /// More than one standard deviation above the mean.
+    /// Whether the load is more than one standard deviation above the mean.
     is_overloaded: bool,
-    /// The same below it.
+    /// Whether the load is more than one standard deviation below the mean.
     is_underloaded: bool,
 }
 
@@ -57,7 +57,9 @@ impl Operation for Balance {
         let told = match told {
             Ok(told) => told,
             Err(status) if status.code() == Code::Unimplemented => return alone(session).await,
-            Err(status) => return Err(channel::error("no balance can be shown", &status)),
+            Err(status) => {
+                return Err(channel::error("failed to read the cluster balance", &status));
+            }
         };
         let load = |of: danube_wire::proto::danube_admin::BrokerLoadInfo| Load {
             broker_id: of.broker_id,
@@ -78,7 +80,8 @@ impl Operation for Balance {
     }
 }
 
-/// A broker that is alone refuses the official call. It has all topics, and that is as even as it gets.
+/// Builds the balance report for a standalone broker, which does not implement `GetClusterBalance`.
+/// It owns every topic, so the load is reported as even.
 async fn alone(session: &Session) -> Result<Spread, OpError> {
     let only = describe(session).await?.members.pop().unwrap_or_default();
     let (broker_id, load) = (only.broker_id, only.topics as f64);
@@ -119,7 +122,7 @@ impl Output for Spread {
         }
         let percent = 100.0 * self.coefficient_of_variation;
         format!(
-            "{}\nby strategy {}, loads differ by {percent:.0} % of their mean\n",
+            "{}\nstrategy {}: broker loads differ by {percent:.0} % of their mean\n",
             table.render(),
             self.assignment_strategy
         )

@@ -1,4 +1,4 @@
-//! `brokers connections`.
+//! `brokers connections`: lists the clients connected to a broker.
 
 use crate::args::topic_name;
 use crate::channel::{self, call};
@@ -13,47 +13,48 @@ use serde::Serialize;
 
 const LIMIT_DEFAULT: u32 = 100;
 
-/// Print who is connected to this broker, and what they do: who holds messages first
+/// List the clients connected to this broker, those with the most messages in flight first
 #[derive(Debug, clap::Args)]
 pub struct Connections {
-    /// Only who publishes to this topic or consumes from it
+    /// Show only clients that publish to or consume from this topic
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
-    /// How many at most
+    /// Maximum number of connections to show
     #[arg(long, value_name = "COUNT", default_value_t = LIMIT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     limit: u32,
 }
 
-/// Who is connected.
+/// The client connections of a broker.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Connected {
-    /// Those that hold the most messages first, then those that came first.
+    /// Sorted by messages in flight (most first), then by connection time (oldest first).
     connections: Vec<One>,
-    /// How many there are, told or not.
+    /// Number of matching connections, including those beyond the limit.
     total: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct One {
-    /// Where it comes from, with the port.
+    /// Remote address and port.
     address: String,
-    /// What the client calls itself; empty if it does not.
+    /// The name that the client reports for itself; empty if it reports none.
     client: String,
-    /// `native`, `compatible`, `administration` or `http`; empty before its first call.
+    /// Protocol in use: `native`, `compatible`, `administration` or `http`. Empty before the first
+    /// call.
     wire: String,
-    /// Whom its token names; empty where nobody is asked for one.
+    /// The principal in the client's token; empty if authentication is off.
     principal: String,
-    /// In milliseconds since 1970.
+    /// When the client connected, in milliseconds since the Unix epoch.
     since: u64,
-    /// Messages that it was given and has not settled; at most about a second old.
+    /// Messages delivered to the client and not yet acknowledged. Up to about a second out of date.
     in_flight: u64,
-    /// Some of the topics that it publishes to.
+    /// Topics that the client publishes to; may be truncated.
     publishes: Vec<String>,
-    /// How many there are.
+    /// Total number of topics that the client publishes to.
     publishes_total: u64,
-    /// Some of the subscriptions that it consumes.
+    /// Subscriptions that the client consumes; may be truncated.
     consumes: Vec<Consumed>,
-    /// How many there are.
+    /// Total number of subscriptions that the client consumes.
     consumes_total: u64,
 }
 
@@ -79,7 +80,7 @@ impl Operation for Connections {
         let mut control = session.control().await?;
         let answer = call(control.list_connections(request)).await;
         let answer =
-            answer.map_err(|status| channel::error("cannot tell who is connected", &status))?;
+            answer.map_err(|status| channel::error("failed to list connections", &status))?;
         let connections = answer.connections.into_iter().map(One::from).collect();
         Ok(Connected { connections, total: answer.total })
     }
@@ -109,11 +110,11 @@ impl Output for Connected {
     fn text(&self) -> String {
         let mut table = Table::new(&[
             "FROM",
-            "AS",
+            "PRINCIPAL",
             "SINCE",
-            "WIRE",
+            "PROTOCOL",
             "CLIENT",
-            "HOLDS",
+            "IN FLIGHT",
             "PUBLISHES TO",
             "CONSUMES",
         ]);

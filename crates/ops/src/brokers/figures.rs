@@ -1,4 +1,4 @@
-//! `brokers figures`: the last hour, as the broker keeps it.
+//! `brokers figures`: shows the last hour of metric history that a broker keeps in memory.
 
 use crate::args::topic_name;
 use crate::channel::{self, call};
@@ -13,7 +13,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 const WINDOW_DEFAULT: u32 = 3_600;
-/// Shown unless somebody names others: of the broker, and of a topic.
+/// Metrics shown for a broker when the user names none.
 const OF_BROKER: [&str; 5] = [
     "danube_broker_messages_in_total",
     "danube_broker_messages_out_total",
@@ -21,6 +21,7 @@ const OF_BROKER: [&str; 5] = [
     "danube_broker_backlog_messages",
     "danube_connections",
 ];
+/// Metrics shown with `--topic`.
 const OF_TOPIC: [&str; 4] = [
     "danube_topic_messages_in_total",
     "danube_consumer_messages_out_total",
@@ -28,50 +29,51 @@ const OF_TOPIC: [&str; 4] = [
     "danube_subscription_lag_messages",
 ];
 
-/// Print what the broker or a topic did in the last hour: rates, backlog, connections
+/// Show the last hour of metrics for the broker or a topic: rates, backlog and connections
 #[derive(Debug, clap::Args)]
 pub struct Figures {
-    /// Metrics, in any number: `name` or `name{label="value"}`; those with a history are in the
-    /// reference of metrics [default: what comes in, goes out and waits]
+    /// Metrics to show, each as `name` or `name{label="value"}`; the metrics reference lists those
+    /// that have a history [default: messages in and out, acks, backlog and connections]
     #[arg(value_name = "METRIC")]
     metrics: Vec<String>,
-    /// Of this topic instead of the broker; the busiest topics have figures of their own
+    /// Show the metrics of this topic instead of the broker's; only the busiest topics have their
+    /// own history
     #[arg(long, value_name = "TOPIC", conflicts_with = "metrics")]
     topic: Option<String>,
-    /// How far back
+    /// Length of the history to show, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = WINDOW_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     window: u32,
-    /// Of this broker, by its id, if that is the one that answers
+    /// Fail unless the connected broker has this ID
     #[arg(long, value_name = "ID")]
     broker: Option<u64>,
 }
 
-/// By metric, then labels.
+/// Metric series, sorted by name and then by labels.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct History(Vec<Series>);
 
-/// One series.
+/// The history of one metric with one set of labels.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Series {
     /// Name of the metric.
     pub name: String,
     /// `counter` or `gauge`.
     pub kind: String,
-    /// What it is of.
+    /// The labels that identify the series.
     pub labels: BTreeMap<String, String>,
-    /// As it is now; of a counter all that it counted.
+    /// The current value; for a counter, its running total.
     pub value: f64,
-    /// One point every ten seconds while it was there, the oldest first.
+    /// One sample every ten seconds while the series existed, oldest first.
     pub points: Vec<Point>,
 }
 
-/// A series at one time.
+/// One sample of a metric series.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, JsonSchema)]
 pub struct Point {
-    /// In milliseconds since 1970.
+    /// Sample time, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// Of a gauge how it stood, of a counter what it grew by per second since the point before.
+    /// For a gauge, its value. For a counter, its increase per second since the previous sample.
     pub value: f64,
 }
 
@@ -96,7 +98,7 @@ impl Operation for Figures {
         let request = GetMetricsSnapshotRequest { metric_names, window_seconds: self.window };
         let mut brokers = session.brokers().await?;
         let answer = call(brokers.get_metrics_snapshot(request)).await;
-        let answer = answer.map_err(|status| channel::error("no figures can be shown", &status))?;
+        let answer = answer.map_err(|status| channel::error("failed to read metrics", &status))?;
         super::check(self.broker, answer.broker_id)?;
         Ok(History(answer.series.into_iter().map(Series::from).collect()))
     }
@@ -122,7 +124,8 @@ impl From<MetricSeries> for Series {
     }
 }
 
-/// What a counter grew by per second; one that is lower than before began anew.
+/// Converts counter samples to per-second rates. A sample lower than the previous one is treated as
+/// a counter reset.
 fn rates(history: &[MetricPoint]) -> Vec<Point> {
     let rate = |pair: &[MetricPoint]| {
         let [before, now] = pair else { return None };
@@ -135,7 +138,7 @@ fn rates(history: &[MetricPoint]) -> Vec<Point> {
 
 impl Output for History {
     fn text(&self) -> String {
-        let mut table = Table::new(&["METRIC", "OF", "NOW", "LAST", "MEAN", "HIGHEST"]);
+        let mut table = Table::new(&["METRIC", "LABELS", "NOW", "LAST", "MEAN", "HIGHEST"]);
         for series in &self.0 {
             let values = series.points.iter().map(|point| point.value);
             let (count, sum) = (series.points.len(), values.clone().sum::<f64>());
@@ -161,7 +164,7 @@ impl Output for History {
     }
 }
 
-/// With a digit behind the point where that says something.
+/// Formats a number with one decimal place, or none if it is whole or at least 100.
 fn number(value: f64) -> String {
     if value.fract() == 0.0 || value >= 100.0 {
         format!("{value:.0}")
@@ -196,7 +199,7 @@ mod tests {
             series("new", "counter", &[3.0]),
         ]);
         let rates: Vec<f64> = history.0[0].points.iter().map(|point| point.value).collect();
-        assert_eq!(rates, [0.0, 10.0, 2.5], "what is lower than before began anew");
+        assert_eq!(rates, [0.0, 10.0, 2.5], "a decrease is a counter reset");
         expect![[r"
             METRIC  OF          NOW  LAST   MEAN   HIGHEST
             in      topic=/n/t  60   2.5/s  4.2/s  10/s

@@ -1,4 +1,4 @@
-//! `brokers leader-broker`.
+//! `brokers leader-broker`: shows the cluster leader.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,11 +9,11 @@ use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print which broker leads
+/// Show which broker is the cluster leader
 #[derive(Debug, clap::Args)]
 pub struct Leader {}
 
-/// The broker that leads.
+/// The current leader of the cluster.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Leading {
     leader: String,
@@ -31,7 +31,8 @@ impl Operation for Leader {
     async fn run(self, session: &Session) -> Result<Leading, OpError> {
         let mut brokers = session.brokers().await?;
         let answer = call(brokers.get_leader_broker(Empty {})).await;
-        let answer = answer.map_err(|status| channel::error("no leader is known", &status))?;
+        let answer =
+            answer.map_err(|status| channel::error("failed to find the leader", &status))?;
         Ok(Leading { leader: answer.leader })
     }
 }

@@ -1,4 +1,4 @@
-//! `brokers list`.
+//! `brokers list`: lists the brokers of the cluster.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -10,16 +10,16 @@ use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the brokers, their addresses and state
+/// List the brokers with their addresses and status
 #[derive(Debug, clap::Args)]
 pub struct List {}
 
-/// The brokers.
+/// The brokers of the cluster.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Brokers(Vec<Broker>);
 
-/// A broker.
+/// The ID, status, role and addresses of a broker.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Broker {
     broker_id: String,
@@ -44,7 +44,7 @@ impl Operation for List {
     }
 }
 
-/// All brokers.
+/// Fetches the list of all brokers in the cluster.
 pub(crate) async fn brokers(session: &Session) -> Result<Vec<Broker>, OpError> {
     let mut brokers = session.brokers().await?;
     let answer = call(brokers.list_brokers(Empty {})).await;
@@ -66,7 +66,6 @@ impl Output for Brokers {
     }
 }
 
-/// Brokers as a table.
 fn table(brokers: &[Broker]) -> String {
     let mut table = Table::new(&["BROKER", "STATUS", "ADDRESS", "ROLE", "ADMIN", "METRICS"]);
     for broker in brokers {

@@ -1,4 +1,4 @@
-//! `brokers logs`.
+//! `brokers logs`: shows a broker's recent log lines.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -15,41 +15,41 @@ use std::collections::BTreeMap;
 
 const LIMIT_DEFAULT: u32 = 100;
 
-/// Print the last lines that the broker logged; it keeps 5,000
+/// Show the broker's most recent log lines; it keeps the last 5,000
 #[derive(Debug, clap::Args)]
 pub struct Logs {
-    /// The least severe to show
+    /// Lowest severity to show
     #[arg(long, value_name = "LEVEL", value_parser = ["error", "warn", "info", "debug", "trace"], ignore_case = true)]
     level: Option<String>,
-    /// Only of modules whose path begins so, such as danube_broker
+    /// Show only lines from modules whose path starts with this, such as danube_broker
     #[arg(long, value_name = "MODULE", default_value = "")]
     target: String,
-    /// Only with this in the message or a field; case does not matter
+    /// Show only lines with this text in the message or a field (case-insensitive)
     #[arg(long, value_name = "TEXT", default_value = "")]
     contains: String,
-    /// Only from this time on, such as 2026-11-30T12:00:00Z
+    /// Show only lines from this time on, such as 2026-11-30T12:00:00Z
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// How many lines at most, the latest
+    /// Maximum number of lines; the most recent are shown
     #[arg(long, value_name = "COUNT", default_value_t = LIMIT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Of this broker, by its id, if that is the one that answers
+    /// Fail unless the connected broker has this ID
     #[arg(long, value_name = "ID")]
     broker: Option<u64>,
 }
 
-/// Oldest first.
+/// Log lines, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Lines(Vec<Line>);
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Line {
-    /// In milliseconds since 1970.
+    /// When the line was logged, in milliseconds since the Unix epoch.
     at: u64,
-    /// `ERROR`, `WARN`, `INFO`, `DEBUG` or `TRACE`.
+    /// Severity: `ERROR`, `WARN`, `INFO`, `DEBUG` or `TRACE`.
     level: String,
-    /// The module that speaks.
+    /// The Rust module that logged the line.
     target: String,
     message: String,
     fields: BTreeMap<String, String>,

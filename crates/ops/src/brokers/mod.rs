@@ -25,12 +25,12 @@ pub use moves::Moves;
 pub use rebalance::Rebalance;
 pub use unload::Unload;
 
-/// Whether the broker that answered is the one that was meant.
+/// Fails if the user asked for a specific broker ID and a different broker responded.
 fn check(wanted: Option<u64>, answered: u64) -> Result<(), OpError> {
     match wanted {
         Some(wanted) if wanted != answered => {
-            Err(OpError::refused(format!("this is broker {answered}, not {wanted}"))
-                .help("`danube ctl brokers list` shows the address of each"))
+            Err(OpError::refused(format!("connected to broker {answered}, not to broker {wanted}"))
+                .help("`danube ctl brokers list` shows the address of each broker"))
         }
         _ => Ok(()),
     }

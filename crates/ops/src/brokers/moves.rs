@@ -1,4 +1,4 @@
-//! `brokers moves`.
+//! `brokers moves`: lists topic moves in progress.
 
 use crate::describe_cluster::describe;
 use crate::error::OpError;
@@ -12,15 +12,15 @@ use danube_wire::proto::control::TopicMove;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the topics that are on their way to another broker, and what each waits for
+/// List the topics that are moving to another broker, and what each move is waiting for
 #[derive(Debug, clap::Args)]
 pub struct Moves {}
 
-/// Topics that are on their way.
+/// Topic moves in progress.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Moving {
     total: u64,
-    /// The first hundred.
+    /// The first 100 moves.
     moves: Vec<Move>,
 }
 
@@ -68,8 +68,8 @@ impl Output for Moving {
             ]);
         }
         match self.total {
-            0 => "no topic moves".to_owned(),
-            total => format!("{}\n{total} on their way", table.render()),
+            0 => "no topics are moving".to_owned(),
+            total => format!("{}\n{total} moves in progress", table.render()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `brokers rebalance`.
+//! `brokers rebalance`: moves topics to even out the load.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -10,27 +10,27 @@ use danube_wire::proto::danube_admin::RebalanceRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Move topics until the brokers have as many as each other
+/// Move topics between brokers to even out the load
 #[derive(Debug, clap::Args)]
 pub struct Rebalance {
-    /// Only say what would move, and why
+    /// Show which topics would move and why, without moving them
     #[arg(long)]
     dry_run: bool,
-    /// Most topics that move
+    /// Maximum number of topics to move
     #[arg(long, value_name = "COUNT")]
     max_moves: Option<u32>,
 }
 
-/// What moves.
+/// The topic moves that a rebalance started or proposes.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Rebalanced {
     dry_run: bool,
-    /// Those that were told to go; they do so in the background.
+    /// Number of moves that were started; they finish in the background.
     moves_executed: u32,
     proposed_moves: Vec<Move>,
 }
 
-/// One topic.
+/// A proposed move of one topic to another broker.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Move {
     topic_name: String,
@@ -53,7 +53,7 @@ impl Operation for Rebalance {
         let mut brokers = session.brokers().await?;
         let request = RebalanceRequest { dry_run, max_moves };
         let told = call(brokers.trigger_rebalance(session.request(request))).await;
-        let told = told.map_err(|status| channel::error("no topic was moved", &status))?;
+        let told = told.map_err(|status| channel::error("failed to rebalance", &status))?;
         let moves = told.proposed_moves.into_iter().map(|it| Move {
             topic_name: it.topic_name,
             from_broker: it.from_broker,
@@ -80,8 +80,8 @@ impl Output for Rebalanced {
             ]);
         }
         let what = match self.dry_run {
-            true => "would move".to_owned(),
-            false => format!("{} topics are on their way", self.moves_executed),
+            true => "dry run: these topics would move".to_owned(),
+            false => format!("started moving {} topics", self.moves_executed),
         };
         format!("{}\n{what}\n", table.render())
     }

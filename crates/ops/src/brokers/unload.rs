@@ -1,4 +1,4 @@
-//! `brokers unload`.
+//! `brokers unload`: drains a broker.
 
 use crate::channel::{self, call_within};
 use crate::error::OpError;
@@ -10,33 +10,33 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How long the answer may take once the time for the topics is up.
+/// Extra time allowed for the response after `--timeout-seconds` has elapsed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Have a broker take no more topics, and others serve those that it has
+/// Drain a broker: stop assigning topics to it and move its topics to other brokers
 #[derive(Debug, clap::Args)]
 pub struct Unload {
-    /// The broker, as `danube ctl brokers list` shows it
+    /// Broker ID, as shown by `danube ctl brokers list`
     #[arg(long, value_name = "ID")]
     broker_id: u64,
-    /// Only say what would move
+    /// Show what would move, without moving anything
     #[arg(long)]
     dry_run: bool,
-    /// Topics that move at a time
+    /// Number of topics to move at the same time
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     max_parallel: u32,
-    /// Only topics of these namespaces
+    /// Move only the topics in these namespaces
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     namespaces_include: Vec<String>,
-    /// No topics of these namespaces
+    /// Do not move the topics in these namespaces
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     namespaces_exclude: Vec<String>,
-    /// How long to wait for them
+    /// How long to wait for the topics to move
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout_seconds: u32,
 }
 
-/// What has become of its topics.
+/// The outcome of draining a broker.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Unloaded {
     broker_id: u64,
@@ -45,7 +45,7 @@ pub struct Unloaded {
     succeeded: u32,
     pending: u32,
     failed: u32,
-    /// Those that have not moved; the first hundred.
+    /// The first 100 topics that have not moved.
     failed_topics: Vec<String>,
 }
 
@@ -71,7 +71,7 @@ impl Operation for Unload {
         };
         let limit = Duration::from_secs(self.timeout_seconds.into()) + ANSWER_TIMEOUT;
         let told = call_within(limit, brokers.unload_broker(session.request(request))).await;
-        let told = told.map_err(|status| channel::error("no broker was unloaded", &status))?;
+        let told = told.map_err(|status| channel::error("failed to unload the broker", &status))?;
         Ok(Unloaded {
             broker_id,
             started: told.started,
@@ -93,8 +93,10 @@ impl Output for Unloaded {
         };
         match self.failed_topics.as_slice() {
             [] => moved,
-            // What is named first is enough to look at.
-            [first, ..] => format!("{moved}; {pending} have not, such as {first}: unload it again"),
+            // One example is enough to start investigating.
+            [first, ..] => {
+                format!("{moved}; {pending} have not, such as {first}: run the unload again")
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `cluster add-node`.
+//! `cluster add-node`: adds a broker to the cluster as a Raft learner.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,10 +9,10 @@ use danube_wire::proto::danube_admin::AddNodeRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Take a broker into the cluster that waits for it (danube up --join); it has no vote, and no topics yet
+/// Add a broker that is waiting to join (danube up --join) as a non-voting member with no topics
 #[derive(Debug, clap::Args)]
 pub struct AddNode {
-    /// Where other brokers reach it, as it says when it waits
+    /// Peer address of the new broker, which it prints while it waits to join
     #[arg(long, value_name = "HOST:PORT")]
     node_addr: String,
 }
@@ -37,7 +37,7 @@ impl Operation for AddNode {
         let mut cluster = session.cluster().await?;
         let request = AddNodeRequest { addr: self.node_addr, node_id: 0 };
         let added = call(cluster.add_node(session.request(request))).await;
-        let added = added.map_err(|status| channel::error("no broker was added", &status))?;
+        let added = added.map_err(|status| channel::error("failed to add the broker", &status))?;
         Ok(Added { node_id: added.node_id, message: added.message })
     }
 }

@@ -1,4 +1,4 @@
-//! `cluster export-config`.
+//! `cluster export-config`: exports a broker's effective configuration.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,23 +9,24 @@ use danube_wire::proto::danube_admin::ExportClusterConfigRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print what a broker was started with, from its file, variables and flags, as one configuration file without secrets
+/// Print a broker's effective configuration (file, environment variables and flags) as one file,
+/// without secrets
 #[derive(Debug, clap::Args)]
 pub struct ExportConfig {
-    /// The language of that file
+    /// Format of the configuration file
     #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json"], default_value = "yaml")]
     format: String,
-    /// Fail unless this is the broker that answers
+    /// Fail unless the connected broker has this ID
     #[arg(long, value_name = "ID")]
     broker_id: Option<u64>,
 }
 
-/// A configuration file.
+/// An exported broker configuration file.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct ConfigFile {
-    /// `yaml` or `json`.
+    /// File format: `yaml` or `json`.
     format: String,
-    /// Its text.
+    /// The contents of the file.
     content: String,
 }
 
@@ -42,7 +43,7 @@ impl Operation for ExportConfig {
         let request = ExportClusterConfigRequest { broker_id: self.broker_id, format: self.format };
         let told = call(session.cluster().await?.export_cluster_config(request)).await;
         let told =
-            told.map_err(|status| channel::error("no configuration is exported", &status))?;
+            told.map_err(|status| channel::error("failed to export the configuration", &status))?;
         Ok(ConfigFile { format: told.format, content: told.content })
     }
 }

@@ -1,4 +1,4 @@
-//! `cluster finalize-upgrade`.
+//! `cluster finalize-upgrade`: completes a rolling upgrade.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,11 +9,12 @@ use danube_wire::proto::control::FinalizeUpgradeRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Raise the cluster's format level once all brokers run the new version; none can go back then
+/// Raise the cluster's format level once all brokers run the new version; no broker can be
+/// downgraded afterwards
 #[derive(Debug, clap::Args)]
 pub struct FinalizeUpgrade {}
 
-/// What was done.
+/// The result of finalizing an upgrade.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Finalized {
     /// The cluster's format level.
@@ -30,14 +31,14 @@ impl Operation for FinalizeUpgrade {
     };
 
     fn warning(&self) -> Option<String> {
-        Some("no broker will be able to go back to the version before".to_owned())
+        Some("brokers can no longer be downgraded to the previous version after this".to_owned())
     }
 
     async fn run(self, session: &Session) -> Result<Finalized, OpError> {
         let request = session.request(FinalizeUpgradeRequest {});
         let told = call(session.control().await?.finalize_upgrade(request)).await;
         let told =
-            told.map_err(|status| channel::error("the upgrade is not finalized", &status))?;
+            told.map_err(|status| channel::error("failed to finalize the upgrade", &status))?;
         Ok(Finalized { level: told.level })
     }
 }

@@ -1,4 +1,4 @@
-//! `cluster load-manager`.
+//! `cluster load-manager`: configures load measurement and automatic rebalancing.
 
 use super::Settings;
 use crate::channel::{self, call};
@@ -9,40 +9,43 @@ use danube_catalog::access::{self, Effect};
 use danube_catalog::{PROFILES, STRATEGIES};
 use danube_wire::proto::danube_admin::ConfigureLoadManagerRequest;
 
-/// Say what a broker's load is and whether topics move by it, and print what holds; what is not said stays as it is
+/// Configure how broker load is measured and whether topics are rebalanced automatically, then
+/// print the settings; omitted options stay unchanged
 #[derive(Debug, clap::Args)]
 pub struct LoadManager {
-    /// fair: the number of topics; balanced: also their traffic, processor and memory; weighted_load: most of all what is scarce
+    /// How load is measured. fair: number of topics; balanced: also traffic, CPU and memory;
+    /// weighted_load: like balanced, with more weight on the scarcest resource
     #[arg(long, value_name = "STRATEGY", value_parser = STRATEGIES)]
     assignment_strategy: Option<String>,
-    /// How often brokers are asked for their load
+    /// Interval between load reports from the brokers
     #[arg(long, value_name = "SECONDS")]
     load_report_interval_seconds: Option<u64>,
-    /// Whether topics move by themselves
+    /// Whether to rebalance topics automatically
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = ["true", "false"])]
     rebalance: Option<String>,
-    /// They do once loads differ by 40 % (conservative), 30 % (balanced) or 20 % (aggressive)
+    /// Rebalance once broker loads differ by 40 % (conservative), 30 % (balanced) or 20 %
+    /// (aggressive)
     #[arg(long, value_name = "PROFILE", value_parser = PROFILES)]
     profile: Option<String>,
-    /// How often that is checked, instead of what the profile says
+    /// Interval between balance checks; overrides the profile
     #[arg(long, value_name = "SECONDS")]
     check_interval_seconds: Option<u64>,
-    /// Topics that may move within an hour, instead of what the profile says
+    /// Maximum number of topic moves per hour; overrides the profile
     #[arg(long, value_name = "COUNT")]
     max_moves_per_hour: Option<u32>,
-    /// Pause after a move, instead of what the profile says
+    /// Time to wait after a move; overrides the profile
     #[arg(long, value_name = "SECONDS")]
     cooldown_seconds: Option<u64>,
-    /// With fewer brokers nothing moves
+    /// Do not rebalance a cluster with fewer brokers than this
     #[arg(long, value_name = "COUNT")]
     min_brokers: Option<u32>,
-    /// Younger topics stay
+    /// Do not move topics younger than this
     #[arg(long, value_name = "SECONDS")]
     min_topic_age_seconds: Option<u64>,
-    /// More topics that stay: names, or /namespace/*
+    /// Add topics that are never moved automatically: topic names, or /namespace/*
     #[arg(long, value_name = "TOPICS", value_delimiter = ',')]
     blacklist_topics: Vec<String>,
-    /// Only those stay that are named now
+    /// Replace the blacklist with --blacklist-topics instead of adding to it
     #[arg(long)]
     replace_blacklist: bool,
 }
@@ -72,7 +75,7 @@ impl Operation for LoadManager {
         });
         let told = call(session.cluster().await?.configure_load_manager(request)).await;
         let told =
-            told.map_err(|status| channel::error("the load manager stays as it is", &status))?;
+            told.map_err(|status| channel::error("failed to configure the load manager", &status))?;
         Ok(Settings::of(&told.message))
     }
 }

@@ -27,15 +27,16 @@ pub use status::Status;
 pub use upgrade_status::UpgradeStatus;
 pub use wal::Wal;
 
-/// What holds.
+/// The settings now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Settings {
-    /// By name.
+    /// Setting values, keyed by name.
     settings: Map<String, Value>,
 }
 
 impl Settings {
-    /// Ours answer with a document, the official broker with a sentence.
+    /// Parses the `message` field of a response. This broker sends a JSON object; the upstream
+    /// broker sends plain text, which is kept under the key `message`.
     fn of(message: &str) -> Settings {
         let sentence = |_| Map::from_iter([("message".to_owned(), message.into())]);
         Settings { settings: serde_json::from_str(message).unwrap_or_else(sentence) }

@@ -1,4 +1,4 @@
-//! `cluster promote-node`.
+//! `cluster promote-node`: turns a Raft learner into a voter.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,15 +9,15 @@ use danube_wire::proto::danube_admin::PromoteNodeRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Give a broker of the cluster a vote, once it has caught up
+/// Promote a non-voting broker to a Raft voter once it has caught up
 #[derive(Debug, clap::Args)]
 pub struct PromoteNode {
-    /// The broker, as `danube ctl cluster status` shows it
+    /// Broker ID, as shown by `danube ctl cluster status`
     #[arg(long, value_name = "ID")]
     node_id: u64,
 }
 
-/// What was done.
+/// The result of promoting a broker.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Changed {
     message: String,
@@ -36,7 +36,8 @@ impl Operation for PromoteNode {
         let mut cluster = session.cluster().await?;
         let request = session.request(PromoteNodeRequest { node_id: self.node_id });
         let done = call(cluster.promote_node(request)).await;
-        let done = done.map_err(|status| channel::error("no broker was given a vote", &status))?;
+        let done =
+            done.map_err(|status| channel::error("failed to promote the broker", &status))?;
         Ok(Changed { message: done.message })
     }
 }

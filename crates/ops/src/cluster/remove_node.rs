@@ -1,4 +1,4 @@
-//! `cluster remove-node`.
+//! `cluster remove-node`: removes a broker from the cluster.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,15 +9,15 @@ use danube_wire::proto::danube_admin::RemoveNodeRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Have a broker belong to the cluster no more; it has no topics then
+/// Remove a broker from the cluster; it must not own any topics
 #[derive(Debug, clap::Args)]
 pub struct RemoveNode {
-    /// The broker, as `danube ctl cluster status` shows it
+    /// Broker ID, as shown by `danube ctl cluster status`
     #[arg(long, value_name = "ID")]
     node_id: u64,
 }
 
-/// What was done.
+/// The result of removing a broker.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Changed {
     message: String,
@@ -33,14 +33,14 @@ impl Operation for RemoveNode {
     };
 
     fn warning(&self) -> Option<String> {
-        Some(format!("broker {} will not belong to the cluster any more", self.node_id))
+        Some(format!("broker {} will be removed from the cluster", self.node_id))
     }
 
     async fn run(self, session: &Session) -> Result<Changed, OpError> {
         let mut cluster = session.cluster().await?;
         let request = session.request(RemoveNodeRequest { node_id: self.node_id });
         let done = call(cluster.remove_node(request)).await;
-        let done = done.map_err(|status| channel::error("no broker was removed", &status))?;
+        let done = done.map_err(|status| channel::error("failed to remove the broker", &status))?;
         Ok(Changed { message: done.message })
     }
 }

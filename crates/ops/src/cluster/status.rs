@@ -1,4 +1,4 @@
-//! `cluster status`: how it does, who belongs to it and who leads. A broker that stands alone says so.
+//! `cluster status`: shows health, members and the Raft leader, or that the broker is standalone.
 
 use crate::brokers::{Broker, brokers};
 use crate::channel::{self, call};
@@ -14,31 +14,31 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tonic::Code;
 
-/// Print whether the cluster is healthy, what it survives, what to do next, and its brokers
+/// Show the cluster's health, which failures it can survive, recommended actions, and its brokers
 #[derive(Debug, clap::Args)]
 pub struct Status {}
 
-/// The cluster as it stands.
+/// The current status of the cluster.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Cluster {
-    /// `standalone` or `cluster`.
+    /// Deployment mode: `standalone` or `cluster`.
     mode: String,
-    /// `healthy`, `degraded` or `no quorum`.
+    /// Overall health: `healthy`, `degraded` or `no quorum`.
     health: String,
-    /// What is wrong comes first.
+    /// Observations about the cluster's health, problems first.
     findings: Vec<Finding>,
-    /// What each broker does.
+    /// The state, role and topic count of each broker.
     members: Vec<Member>,
-    /// Absent where the broker stands alone.
+    /// Raft state; absent on a standalone broker.
     consensus: Option<Consensus>,
-    /// Where each is.
+    /// The addresses of each broker.
     brokers: Vec<Broker>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Finding {
     what: String,
-    /// What to do about it.
+    /// The recommended action.
     next: Option<String>,
 }
 
@@ -46,13 +46,14 @@ struct Finding {
 struct Member {
     broker_id: u64,
     address: String,
-    /// `active`, `draining`, `drained`, `silent` or `away`.
+    /// Broker state: `active`, `draining`, `drained`, `silent` (unreachable) or `away` (declared
+    /// dead).
     state: String,
     reason: String,
-    /// `leader`, `voter` or `learner`.
+    /// Raft role: `leader`, `voter` or `learner`.
     role: String,
     topics: u64,
-    /// Those of them that nobody can serve without its disk.
+    /// Number of this broker's topics that cannot fail over because their data is only on its disk.
     pinned: u64,
 }
 
@@ -78,7 +79,7 @@ impl Operation for Status {
 
     async fn run(self, session: &Session) -> Result<Cluster, OpError> {
         let mut cluster = session.cluster().await?;
-        // Without a leader each of them waits for one.
+        // Send the three RPCs concurrently: without a leader, each of them waits for an election.
         let (status, told, brokers) = tokio::join!(
             call(cluster.cluster_status(Empty {})),
             describe(session),

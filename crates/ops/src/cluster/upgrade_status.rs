@@ -1,4 +1,4 @@
-//! `cluster upgrade-status`.
+//! `cluster upgrade-status`: shows the progress of a rolling upgrade.
 
 use crate::describe_cluster::describe;
 use crate::error::OpError;
@@ -8,18 +8,18 @@ use danube_catalog::access::{self, Effect};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the cluster's format level, and what is missing for the next one
+/// Show the cluster's format level, and what remains to be done to reach the next one
 #[derive(Debug, clap::Args)]
 pub struct UpgradeStatus {}
 
-/// How far an upgrade is.
+/// The progress of a rolling upgrade.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Upgrade {
-    /// The format level that a broker must know to belong to the cluster.
+    /// The cluster's format level, which every member must support.
     level: u32,
-    /// The highest one that any of them knows.
+    /// The highest format level that any broker supports.
     newest_level: u32,
-    /// The brokers that do not know that one.
+    /// The brokers that do not support the highest format level yet.
     older_brokers: Vec<u64>,
 }
 
@@ -47,10 +47,12 @@ impl Output for Upgrade {
         let next = match older_brokers.as_slice() {
             _ if level == newest_level => "no upgrade is under way".to_owned(),
             [] => format!(
-                "all brokers know level {newest_level}, and can go back until you run: danube ctl cluster finalize-upgrade"
+                "all brokers support level {newest_level}, and can be downgraded until you \
+                 run: danube ctl cluster finalize-upgrade"
             ),
             older => format!(
-                "for level {newest_level}, restart these with the new version, one at a time: {older:?}"
+                "to reach level {newest_level}, restart these brokers with the new version, \
+                 one at a time: {older:?}"
             ),
         };
         format!("the cluster is at format level {level}; {next}")

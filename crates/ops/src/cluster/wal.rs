@@ -1,4 +1,4 @@
-//! `cluster wal`.
+//! `cluster wal`: configures local retention, rotation and fsync of the log.
 
 use super::Settings;
 use crate::channel::{self, call};
@@ -8,34 +8,38 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWalRetentionRequest;
 
-/// Say how brokers keep the log on their own disks, and print what is set; what is not said stays as it is, and 0 takes a setting back
+/// Configure how brokers keep the log on their local disks, then print the settings; omitted
+/// options stay unchanged, and 0 resets a setting
 #[derive(Debug, clap::Args)]
 pub struct Wal {
-    /// Files that the shared store has leave the disk once their newest message is so old; no message is deleted
+    /// Remove an uploaded segment from local disk once its newest message is this old; its messages
+    /// stay readable from remote storage
     #[arg(long, value_name = "MINUTES")]
     retention_time_minutes: Option<u64>,
-    /// And the oldest of them leave until so much is left
+    /// Remove the oldest uploaded segments from local disk until this much is left
     #[arg(long, value_name = "MIB")]
     retention_size_mb: Option<u64>,
-    /// How often ages are looked at, instead of every 5 minutes
+    /// Interval between checks of segment age; 5 minutes unless set
     #[arg(long, value_name = "MINUTES")]
     check_interval_minutes: Option<u64>,
-    /// Size at which a journal file is closed, instead of 64 MiB
+    /// Size at which a journal file is closed; 64 MiB unless set
     #[arg(long, value_name = "BYTES")]
     rotate_max_bytes: Option<u64>,
-    /// Age at which it is closed, so that a log that grows slowly can leave the disk too
+    /// Age at which a journal file is closed, so that a slowly growing log can be offloaded too
     #[arg(long, value_name = "HOURS")]
     rotate_max_hours: Option<u64>,
-    /// Without effect: all topics share one cache, of storage.cache_bytes
+    /// Has no effect: all topics share one cache, sized by storage.cache_bytes
     #[arg(long, value_name = "COUNT")]
     cache_capacity: Option<u64>,
-    /// Longest time that what was acknowledged before a sync stays without one, instead of 1,000 ms; no publish waits for it
+    /// Longest time that an acknowledged write may stay without an fsync; 1,000 ms unless set.
+    /// Publishes do not wait for this fsync
     #[arg(long, value_name = "MS")]
     flush_interval_ms: Option<u64>,
-    /// Bytes of that at which a sync begins earlier, instead of 8 MiB
+    /// Start an fsync early once this many bytes are unsynced; 8 MiB unless set
     #[arg(long, value_name = "BYTES")]
     flush_max_batch_bytes: Option<u64>,
-    /// Keep all on the disks; what has left comes back
+    /// Clear local retention: keep the whole log on local disk and download offloaded segments
+    /// again
     #[arg(long)]
     clear_retention: bool,
 }
@@ -62,7 +66,7 @@ impl Operation for Wal {
             clear_retention: self.clear_retention,
         });
         let told = call(session.cluster().await?.configure_wal_retention(request)).await;
-        let told = told.map_err(|status| channel::error("the log is kept as before", &status))?;
+        let told = told.map_err(|status| channel::error("failed to configure the log", &status))?;
         Ok(Settings::of(&told.message))
     }
 }

@@ -1,4 +1,4 @@
-//! `apply`: make what a manifest declares.
+//! `apply`: creates and updates the objects that a manifest declares.
 
 use super::files::ManifestArgs;
 use super::plan::{APPLY_TIMEOUT_S, How, Plan, ask, validate};
@@ -11,34 +11,35 @@ use danube_catalog::OBJECT_KINDS;
 use danube_catalog::access::{self, Effect};
 use std::time::Duration;
 
-/// Make namespaces, schemas, templates, topics and subscriptions what a manifest declares
+/// Create or update namespaces, schemas, templates, topics and subscriptions to match a manifest
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("removal").args(["prune", "replace"]).multiple(true))]
 pub struct Apply {
     #[command(flatten)]
     manifest: ManifestArgs,
-    /// Print the plan and change nothing; exit code 10 when something would change
+    /// Print the plan without changing anything; exits with code 10 if anything would change
     #[arg(long)]
     dry_run: bool,
-    /// Remove what the same owner declared before and declares no longer
+    /// Delete objects that the same owner declared earlier and no longer declares
     #[arg(long)]
     prune: bool,
-    /// Let --prune remove only objects of this kind; can be given several times
+    /// Restrict --prune to objects of this kind; repeatable
     #[arg(long, value_name = "KIND", value_parser = OBJECT_KINDS, requires = "prune")]
     prune_allow: Vec<String>,
-    /// Delete this topic and make it anew if it cannot become what is declared
+    /// Delete and recreate this topic if it cannot be updated to match the manifest
     #[arg(long, value_name = "TOPIC")]
     replace: Vec<String>,
-    /// Let --prune and --replace remove even what has messages or consumers
+    /// Allow --prune and --replace to delete objects that have messages or consumers
     #[arg(long, requires = "removal")]
     force: bool,
-    /// Where an intent changes, give subscriptions what they inherit from the new one
+    /// When a topic's intent changes, update the settings that its subscriptions inherit from the
+    /// intent
     #[arg(long)]
     update_subscriptions: bool,
-    /// Check the manifest without asking a broker
+    /// Validate the manifest locally, without contacting a broker
     #[arg(long, conflicts_with_all = ["dry_run", "prune", "replace"])]
     validate_only: bool,
-    /// Longest wait for the broker, in seconds
+    /// How long to wait for the broker, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = APPLY_TIMEOUT_S)]
     timeout: u32,
 }
@@ -59,12 +60,13 @@ impl Operation for Apply {
         match (self.prune, self.replace.as_slice()) {
             (false, []) => None,
             (false, topics) => Some(format!(
-                "topics that cannot become what is declared will be gone with their messages, and made anew: {}",
+                "these topics will be deleted with their messages and recreated if they \
+                 cannot be updated in place: {}",
                 topics.join(", ").escape_debug()
             )),
-            (true, _) => Some(
-                "what the manifest declared before and declares no longer will be gone".to_owned(),
-            ),
+            (true, _) => {
+                Some("objects that the manifest no longer declares will be deleted".to_owned())
+            }
         }
     }
 

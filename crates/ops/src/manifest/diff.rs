@@ -1,4 +1,4 @@
-//! `diff`: what an apply would change.
+//! `diff`: shows what `apply` would change.
 
 use super::files::ManifestArgs;
 use super::plan::{How, Plan, ask};
@@ -7,12 +7,12 @@ use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 
-/// Print what differs from a manifest; exit code 1 when something does
+/// Show how the cluster differs from a manifest; exits with code 1 if it differs
 #[derive(Debug, clap::Args)]
 pub struct Diff {
     #[command(flatten)]
     manifest: ManifestArgs,
-    /// Count what the same owner declared before and declares no longer
+    /// Include objects that the same owner declared earlier and no longer declares
     #[arg(long)]
     prune: bool,
 }

@@ -1,4 +1,4 @@
-//! `drift`: what has moved away from what manifests declared, and who moved it.
+//! `drift`: lists objects that no longer match the manifests that were applied.
 
 use super::Field;
 use crate::channel::{self, call};
@@ -11,15 +11,16 @@ use danube_wire::proto::control::ListDriftRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print what is not as manifests declared it, and who changed it; exit code 1 when something is
+/// List objects that no longer match their applied manifest, and who changed them; exits with code
+/// 1 if there are any
 #[derive(Debug, clap::Args)]
 pub struct ListDrift {
-    /// Only what this owner declared [default: everybody]
+    /// Show only objects declared by this manifest owner [default: all owners]
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
 }
 
-/// What drifted.
+/// Objects that no longer match their applied manifest.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Drifts {
     drift: Vec<Drift>,
@@ -27,19 +28,19 @@ pub struct Drifts {
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Drift {
-    /// Absent: nobody declares it.
+    /// Owner of the manifest that declares the object; absent if no manifest does.
     owner: Option<String>,
     kind: String,
     name: String,
-    /// `changed`, `missing` or `unmanaged`.
+    /// Kind of drift: `changed`, `missing` or `unmanaged`.
     how: String,
-    /// `old` is what was declared, `new` what is there.
+    /// The fields that differ: `old` is the declared value and `new` is the current one.
     fields: Vec<Field>,
-    /// When it was changed last since it was declared.
+    /// When the object was last changed after the manifest was applied.
     changed_at: Option<String>,
-    /// By whom, as far as the broker knows.
+    /// The principal that changed the object, if known.
     changed_by: Option<String>,
-    /// By which change.
+    /// The operation that changed the object.
     change: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `export`: what there is, as a manifest.
+//! `export`: writes the current configuration as a manifest.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,18 +9,18 @@ use danube_wire::proto::control::ExportManifestRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print what there is as a manifest; applied where it came from, it changes nothing
+/// Print the existing objects as a manifest; applying it to the same cluster changes nothing
 #[derive(Debug, clap::Args)]
 pub struct Export {
-    /// Only this namespace [default: all]
+    /// Export only this namespace; repeatable [default: all]
     #[arg(long, value_name = "NAMESPACE")]
     namespace: Vec<String>,
-    /// Whose manifest it is to be
+    /// Owner name to write into the manifest
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
 }
 
-/// A manifest.
+/// An exported manifest.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Exported {
     /// The manifest, in YAML.
@@ -40,7 +40,8 @@ impl Operation for Export {
         let request = ExportManifestRequest { namespaces: self.namespace, owner: self.owner };
         let mut control = session.control().await?;
         let answer = call(control.export_manifest(request)).await;
-        let answer = answer.map_err(|status| channel::error("no manifest can be made", &status))?;
+        let answer =
+            answer.map_err(|status| channel::error("failed to export a manifest", &status))?;
         Ok(Exported { manifest: answer.text })
     }
 }

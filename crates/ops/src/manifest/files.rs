@@ -1,7 +1,6 @@
-//! The files of a manifest: which, what is in them, and the files that these name.
+//! Reads manifest files and the schema definition files that they refer to.
 //!
-//! Law: files are read, never written, and an environment variable is put in only where the user
-//! asked for that.
+//! Files are never written. Environment variables are substituted only with `--env`.
 
 use crate::error::OpError;
 use crate::secret::SecretManifest;
@@ -11,28 +10,28 @@ use std::collections::HashMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// Largest manifest, in bytes; the broker takes no more in one request.
+/// Maximum size of a manifest in bytes, which is the most that the broker accepts in one request.
 const BYTES_MAX: u64 = 12 << 20;
 
-/// Where a manifest comes from.
+/// The arguments that select a manifest.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ManifestArgs {
-    /// The manifest: a file, a directory of .yml, .yaml and .json files, or - for stdin
+    /// Manifest to read: a file, a directory of .yml, .yaml and .json files, or - for stdin
     #[arg(short, long, value_name = "FILE", required = true)]
     file: Vec<PathBuf>,
-    /// The manifest, in YAML or JSON
-    // For programs, which have no files here.
+    /// Text of the manifest, in YAML or JSON
+    // For MCP and console callers, which cannot pass local files.
     #[arg(long, value_name = "TEXT", hide = true, conflicts_with = "file")]
     manifest: Option<SecretManifest>,
-    /// Put environment variables in, written as ${NAME}
+    /// Substitute environment variables written as ${NAME}
     #[arg(long)]
     env: bool,
-    /// Whose manifest it is [default: the one it names, else apply]
+    /// Owner of the manifest [default: the owner named in the manifest, otherwise apply]
     #[arg(long, value_name = "NAME")]
     pub(super) owner: Option<String>,
 }
 
-/// A manifest, read.
+/// The contents of the manifest files and of the schema definition files that they refer to.
 #[derive(Debug, Default)]
 pub(super) struct Files {
     pub(super) files: Vec<ManifestFile>,
@@ -40,10 +39,10 @@ pub(super) struct Files {
 }
 
 impl ManifestArgs {
-    /// Reads all of it.
+    /// Reads the manifest files and the schema definition files that they refer to.
     ///
     /// # Errors
-    /// Which file cannot be read, or which variable is not set.
+    /// A usage error if a file cannot be read or an environment variable is not set.
     pub(super) fn read(&self) -> Result<Files, OpError> {
         let mut read = Files::default();
         if let Some(text) = &self.manifest {
@@ -64,7 +63,7 @@ impl ManifestArgs {
         let name = if is_stdin { "stdin".to_owned() } else { path.display().to_string() };
         let text = if is_stdin { stdin()? } else { contents(path, &name)? };
         let text = if self.env { substitute(&text, &name)? } else { text };
-        // What cannot be read is told by the broker, with everything else that is wrong.
+        // Ignore parse errors here: the broker reports them together with all other problems.
         let named = manifest::read(&name, &text).map(|documents| Manifest::files(&documents));
         let home = path.parent().filter(|_| !is_stdin).unwrap_or(Path::new(""));
         for file in named.unwrap_or_default() {
@@ -79,7 +78,8 @@ impl ManifestArgs {
     }
 }
 
-/// The files that a path stands for.
+/// Returns the manifest files in a directory in sorted order, or the path itself if it is not a
+/// directory.
 fn expand(path: &Path) -> Result<Vec<PathBuf>, OpError> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -109,7 +109,7 @@ fn contents(path: &Path, name: &str) -> Result<String, OpError> {
     let cannot = |why: String| OpError::usage(format!("file `{name}` cannot be read: {why}"));
     let len = std::fs::metadata(path).map_err(|error| cannot(error.to_string()))?.len();
     if len > BYTES_MAX {
-        return Err(cannot(format!("it has {len} bytes; at most {BYTES_MAX} are taken")));
+        return Err(cannot(format!("it has {len} bytes; the limit is {BYTES_MAX}")));
     }
     std::fs::read_to_string(path).map_err(|error| cannot(error.to_string()))
 }
@@ -124,7 +124,7 @@ fn stdin() -> Result<String, OpError> {
     }
 }
 
-/// `${NAME}` replaced by the variable of that name.
+/// Replaces each `${NAME}` with the value of that environment variable.
 fn substitute(text: &str, file: &str) -> Result<String, OpError> {
     let mut done = String::with_capacity(text.len());
     let mut rest = text;

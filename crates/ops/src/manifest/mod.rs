@@ -1,4 +1,4 @@
-//! Operations on manifests: one file per verb, and here what they share.
+//! Operations on manifests, one file per verb, and the types that they share.
 
 mod apply;
 mod diff;
@@ -16,24 +16,24 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-/// One field that becomes, or has become, another value.
+/// A planned or observed change to one field of an object.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct Field {
     field: String,
-    /// Absent: it was not set.
+    /// The previous value; absent if the field was not set.
     old: Option<Value>,
-    /// Absent: it is left to the layers below.
+    /// The new value; absent if the field is unset and inherits its default.
     new: Option<Value>,
 }
 
 impl Field {
     fn of(wire: danube_wire::proto::control::FieldChange) -> Field {
-        // What the broker could not have sent as JSON is shown as it came.
+        // A value that is not valid JSON is kept as a string.
         let value = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
         Field { field: wire.field, old: wire.old.map(value), new: wire.new.map(value) }
     }
 
-    /// `field: old -> new`.
+    /// Formats the change as `field: old -> new`.
     fn line(&self) -> String {
         let shown = |value: &Option<Value>| match value {
             None => "not set".to_owned(),

@@ -1,4 +1,4 @@
-//! The plan of a manifest as the broker made it, and how it is shown.
+//! Sends a manifest to the broker and renders the plan that it returns.
 
 use super::Field;
 use super::files::ManifestArgs;
@@ -12,14 +12,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 
-/// Longest wait for an apply unless the user says otherwise, in seconds.
+/// Default timeout for `apply`, in seconds.
 pub(super) const APPLY_TIMEOUT_S: u32 = 300;
 
-/// What changes something, before and after it was done.
+/// The plan actions that change something, each with its past tense for output.
 const DONE: [(&str, &str); 4] =
     [("create", "created"), ("update", "updated"), ("replace", "replaced"), ("prune", "pruned")];
 
-/// How a plan is asked for.
+/// Options for applying a manifest.
 #[derive(Debug, Clone)]
 pub(super) struct How {
     pub(super) dry_run: bool,
@@ -45,25 +45,25 @@ impl Default for How {
     }
 }
 
-/// A plan, and what became of it.
+/// The plan for a manifest and, unless it is a dry run, the result of each step.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Plan {
     owner: String,
     dry_run: bool,
-    /// Something in it cannot be done, so nothing was.
+    /// Whether the plan was rejected because a step is impossible. If so, nothing was changed.
     refused: bool,
-    /// What is to be done or was done, in one line.
+    /// A one-line summary of the planned or completed changes.
     message: String,
-    /// How many lines have which action.
+    /// Number of plan steps for each action.
     summary: Summary,
     items: Vec<Item>,
-    /// Declared by the owner before and no longer; `--prune` removes them.
+    /// Objects that the owner declared earlier and no longer declares; `--prune` deletes them.
     undeclared: Vec<String>,
     #[serde(skip)]
     pub(super) is_diff: bool,
 }
 
-/// How many lines have which action.
+/// Number of plan steps for each action.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 struct Summary {
     create: usize,
@@ -73,32 +73,34 @@ struct Summary {
     prune: usize,
     conflict: usize,
     blocked: usize,
-    /// Entries that were only checked, without a broker.
+    /// Manifest entries that were only validated locally, without a broker.
     valid: usize,
-    /// Lines that were to be done and were not.
+    /// Planned steps that were not carried out.
     not_done: usize,
 }
 
-/// One line of a plan.
+/// One step of a plan.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Item {
-    /// `create`, `update`, `replace`, `unchanged`, `conflict`, `prune`, `blocked` or `valid`.
+    /// The planned action: `create`, `update`, `replace`, `unchanged`, `conflict`, `prune`,
+    /// `blocked` or `valid`.
     action: String,
     kind: String,
     name: String,
-    /// Where it is declared, as `file:line`.
+    /// Where the manifest declares the object, as `file:line`.
     at: Option<String>,
     fields: Vec<Field>,
-    /// Why it is a conflict or blocked.
+    /// The reason for a `conflict` or `blocked` action.
     why: Option<String>,
     warnings: Vec<String>,
-    /// `done`, `conflict`, `failed`, `skipped`, or absent.
+    /// Outcome of the step: `done`, `conflict`, `failed` or `skipped`. Absent if it was not
+    /// attempted.
     result: Option<String>,
-    /// Why it was not done.
+    /// Why the step was not carried out.
     error: Option<String>,
 }
 
-/// Sends a manifest.
+/// Sends a manifest to the broker and returns the resulting plan.
 pub(super) async fn ask(
     manifest: &ManifestArgs,
     how: How,
@@ -127,7 +129,7 @@ pub(super) async fn ask(
     Ok(Plan::of(answer, how.dry_run))
 }
 
-/// Checks a manifest as far as that can be done without a broker.
+/// Validates a manifest as far as is possible without a broker.
 pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
     let files = manifest.read()?;
     let texts = files.files.iter().map(|file| (file.name.as_str(), file.text.as_str()));
@@ -151,7 +153,7 @@ pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
         owner: parsed.owner,
         dry_run: true,
         refused: false,
-        message: format!("{} entries are valid; no broker was asked", items.len()),
+        message: format!("{} entries are valid; no broker was contacted", items.len()),
         summary: Summary { valid: items.len(), ..Summary::default() },
         items,
         undeclared: Vec::new(),
@@ -159,11 +161,11 @@ pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
     })
 }
 
-/// The refusal of a manifest that is wrong.
+/// Builds the usage error that lists the problems of an invalid manifest.
 fn wrong(problems: &[String]) -> OpError {
     let message = match problems.len() {
-        1 => "the manifest is wrong in 1 place; nothing was changed".to_owned(),
-        count => format!("the manifest is wrong in {count} places; nothing was changed"),
+        1 => "the manifest has 1 error; nothing was changed".to_owned(),
+        count => format!("the manifest has {count} errors; nothing was changed"),
     };
     OpError::usage(message).details(problems)
 }
@@ -218,7 +220,7 @@ impl Plan {
     }
 }
 
-/// What is to be done, or what was.
+/// Summarizes the planned changes, or the completed ones if `is_applied`.
 fn message(items: &[Item], is_real: bool) -> String {
     let count = |word| items.iter().filter(|item| item.word() == word).count();
     let mut words = Vec::new();
@@ -249,12 +251,12 @@ impl Item {
         }
     }
 
-    /// Whether nothing of it was left undone.
+    /// Returns whether the step succeeded or has no outcome.
     fn is_settled(&self) -> bool {
         self.result.as_deref().is_none_or(|result| result == "done")
     }
 
-    /// What is to be done, or what was.
+    /// Returns the step's action, in the past tense if it has been carried out.
     fn word(&self) -> &str {
         let done = DONE.iter().find(|(action, _)| *action == self.action);
         match (self.result.as_deref(), done) {
@@ -263,7 +265,7 @@ impl Item {
         }
     }
 
-    /// The line of the plan; below it what changes.
+    /// Appends the step to `text`, followed by its field changes, warnings and error.
     fn lines(&self, text: &mut String) {
         *text += &format!("{:<9} {:<12} {}\n", self.word(), self.kind, self.name);
         for field in &self.fields {
@@ -299,7 +301,7 @@ impl Output for Plan {
             return Vec::new();
         }
         vec![format!(
-            "owner `{}` declared these before and declares them no longer; --prune removes them: {}",
+            "owner `{}` no longer declares these objects; --prune removes them: {}",
             self.owner,
             self.undeclared.join(", ")
         )]
@@ -309,7 +311,8 @@ impl Output for Plan {
         let not_done = self.summary.not_done;
         (not_done > 0).then(|| {
             format!(
-                "{not_done} of the steps were not done; what was done is safe, apply again to go on"
+                "{not_done} of the steps were not done; completed steps are kept, apply \
+                 again to continue"
             )
         })
     }

@@ -1,4 +1,4 @@
-//! `metadata get`.
+//! `metadata get`: prints one catalog document.
 
 use super::value;
 use crate::channel::{self, call};
@@ -11,14 +11,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Print one document
+/// Print one document from the metadata catalog
 #[derive(Debug, clap::Args)]
 pub struct Get {
-    /// Its key, such as /topics/default/jobs/intent
+    /// Document key, such as /topics/default/jobs/intent
     key: String,
 }
 
-/// A document.
+/// A document from the metadata catalog.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Document(Value);

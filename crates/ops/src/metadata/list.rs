@@ -1,4 +1,4 @@
-//! `metadata list`.
+//! `metadata list`: prints catalog documents by key prefix.
 
 use super::value;
 use crate::channel::{self, call};
@@ -12,15 +12,15 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Print all documents, or those under a prefix
+/// Print all documents in the metadata catalog, or those under a key prefix
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// What the keys begin with
+    /// Show only documents whose key starts with this
     #[arg(default_value = "")]
     prefix: String,
 }
 
-/// Documents by their keys.
+/// Catalog documents, indexed by key.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Documents(BTreeMap<String, Value>);

@@ -1,5 +1,4 @@
-//! Operations on the documents of the catalog, at their keys, readable by a person: one file per
-//! verb.
+//! Operations that read the catalog as JSON documents addressed by key: one file per verb.
 
 mod get;
 mod list;
@@ -9,7 +8,7 @@ pub use list::List;
 
 use serde_json::Value;
 
-/// The document; its text where a newer broker's is not JSON.
+/// Parses a document as JSON. Falls back to a string, in case a newer broker sends another format.
 fn value(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|_| Value::from(text))
 }

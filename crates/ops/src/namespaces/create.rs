@@ -1,4 +1,4 @@
-//! `namespaces create`.
+//! `namespaces create`: creates a namespace.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -13,18 +13,18 @@ use serde::Serialize;
 /// Create a namespace
 #[derive(Debug, clap::Args)]
 pub struct Create {
-    /// Its name
+    /// Namespace name
     #[arg(value_name = "NAMESPACE")]
     name: String,
-    /// Do nothing, and call that a success, if it is there already, however it is set up
+    /// Succeed without changes if the namespace already exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
 }
 
-/// What was created.
+/// The result of creating a namespace.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Created {
-    /// Absent if it was there already.
+    /// Name of the new namespace; absent if it already existed.
     #[schemars(with = "Option<String>")]
     created: Option<NamespaceName>,
     #[schemars(with = "String")]
@@ -55,7 +55,7 @@ impl Output for Created {
     fn text(&self) -> String {
         match self.created {
             Some(_) => format!("created namespace {}", self.namespace),
-            None => format!("namespace {} is there already", self.namespace),
+            None => format!("namespace {} already exists", self.namespace),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `namespaces delete`.
+//! `namespaces delete`: deletes an empty namespace.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -13,12 +13,12 @@ use serde::Serialize;
 /// Delete a namespace that holds no topics
 #[derive(Debug, clap::Args)]
 pub struct Delete {
-    /// Its name
+    /// Namespace name
     #[arg(value_name = "NAMESPACE")]
     name: String,
 }
 
-/// What was deleted.
+/// The namespace that was deleted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deleted {
     #[schemars(with = "String")]
@@ -35,7 +35,7 @@ impl Operation for Delete {
     };
 
     fn warning(&self) -> Option<String> {
-        Some(format!("namespace `{}` will be gone, with its limits", self.name.escape_debug()))
+        Some(format!("namespace `{}` and its limits will be deleted", self.name.escape_debug()))
     }
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {

@@ -1,4 +1,4 @@
-//! `namespaces list`.
+//! `namespaces list`: lists namespace names.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,11 +9,11 @@ use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the names of all namespaces
+/// List the names of all namespaces
 #[derive(Debug, clap::Args)]
 pub struct List {}
 
-/// Names, in order.
+/// Namespace names, sorted.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Names(Vec<String>);
@@ -38,10 +38,10 @@ impl Output for Names {
     }
 }
 
-/// The names of all namespaces.
+/// Fetches the names of all namespaces.
 ///
 /// # Errors
-/// What the broker said, or that it cannot be reached.
+/// If the broker rejects the request or cannot be reached.
 pub async fn names(session: &Session) -> Result<Vec<String>, OpError> {
     let mut brokers = session.brokers().await?;
     let answer = call(brokers.list_namespaces(Empty {})).await;

@@ -1,4 +1,4 @@
-//! `namespaces policies`: the limits that hold for the topics of a namespace.
+//! `namespaces policies`: shows the limits that apply to the topics of a namespace.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -11,15 +11,15 @@ use danube_wire::proto::control::{GetNamespacePoliciesRequest, GetNamespacePolic
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the limits of a namespace's topics, and where each comes from
+/// Show the limits that apply to a namespace's topics, and where each is set
 #[derive(Debug, clap::Args)]
 pub struct Policies {
-    /// The namespace
+    /// Namespace name
     #[arg(value_name = "NAMESPACE")]
     namespace: String,
 }
 
-/// The limits that hold.
+/// The effective limits of a namespace.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Limits {
     namespace: String,

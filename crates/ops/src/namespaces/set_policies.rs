@@ -1,4 +1,4 @@
-//! `namespaces set-policies`.
+//! `namespaces set-policies`: changes the limits of a namespace.
 
 use super::policies::Limits;
 use crate::args::{Pair, limits};
@@ -10,10 +10,10 @@ use danube_catalog::access::{self, Effect};
 use danube_core::NamespaceName;
 use danube_wire::proto::control::SetNamespacePoliciesRequest;
 
-/// Set limits of a namespace's topics; what is not given stays
+/// Set limits for a namespace's topics; omitted limits stay unchanged
 #[derive(Debug, clap::Args)]
 pub struct SetPolicies {
-    /// The namespace
+    /// Namespace name
     #[arg(value_name = "NAMESPACE")]
     namespace: String,
     #[command(flatten)]
@@ -23,10 +23,10 @@ pub struct SetPolicies {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Change {
-    /// A limit, such as max_producers_per_topic=10; 0 is no limit
+    /// Limit to set, such as max_producers_per_topic=10; 0 means unlimited
     #[arg(long, value_name = "NAME=N")]
     limit: Vec<Pair>,
-    /// Leave this limit to the broker again
+    /// Limit to remove, so that the broker's default applies again
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! `namespaces topics`.
+//! `namespaces topics`: lists the topics of a namespace.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -10,15 +10,15 @@ use danube_wire::proto::danube_admin::NamespaceRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the names of a namespace's topics
+/// List the names of a namespace's topics
 #[derive(Debug, clap::Args)]
 pub struct Topics {
-    /// The namespace
+    /// Namespace name
     #[arg(value_name = "NAMESPACE")]
     namespace: String,
 }
 
-/// Names, in order.
+/// The names of a namespace's topics, sorted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Members {
     topics: Vec<String>,

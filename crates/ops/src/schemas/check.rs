@@ -1,4 +1,4 @@
-//! `schemas check`: would this version be taken, and if not, what breaks for whom?
+//! `schemas check`: tests a definition for compatibility without registering it.
 
 use super::definition::{DefinitionArg, SubjectArg};
 use crate::channel::{self, call};
@@ -15,26 +15,26 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Say whether a definition may follow the versions of a subject, and what it would break; nothing
-/// is registered, and the exit code is 1 when it may not
+/// Check whether a definition is compatible with a subject's versions and show what it would break,
+/// without registering it; exits with code 1 if it is incompatible
 #[derive(Debug, clap::Args)]
 pub struct Check {
     #[command(flatten)]
     subject: SubjectArg,
     #[command(flatten)]
     definition: DefinitionArg,
-    /// Under this mode instead of the subject's
+    /// Compatibility mode to use instead of the subject's
     #[arg(long, value_name = "MODE", value_parser = words::compatibility())]
     mode: Option<String>,
-    /// At this level instead of the subject's
+    /// JSON Schema strictness level to use instead of the subject's
     #[arg(long, value_name = "LEVEL", value_parser = words::json_level())]
     json_level: Option<String>,
-    /// At this level instead of the subject's
+    /// Protobuf strictness level to use instead of the subject's
     #[arg(long, value_name = "LEVEL", value_parser = words::protobuf_level())]
     protobuf_level: Option<String>,
 }
 
-/// The verdict.
+/// The result of a schema compatibility check.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Verdict {
     subject: String,
@@ -42,13 +42,13 @@ pub struct Verdict {
     mode: String,
     json_level: String,
     protobuf_level: String,
-    /// The versions it was held against.
+    /// The versions that the definition was checked against.
     versions: Vec<u32>,
-    /// It is this version already.
+    /// The existing version that the definition is equivalent to, if any.
     same_as: Option<u32>,
     breaks: Vec<Break>,
     warnings: Vec<Warning>,
-    /// There are more than are listed.
+    /// Whether more problems were found than are listed.
     truncated: bool,
     fingerprint: String,
 }
@@ -56,7 +56,7 @@ pub struct Verdict {
 #[derive(Debug, Serialize, JsonSchema)]
 struct Break {
     version: u32,
-    /// `new_reads_old` or `old_reads_new`.
+    /// The direction that fails: `new_reads_old` (backward) or `old_reads_new` (forward).
     direction: String,
     path: String,
     rule: String,
@@ -138,7 +138,7 @@ impl Verdict {
     fn headline(&self) -> String {
         let subject = &self.subject;
         if let Some(version) = self.same_as {
-            return format!("compatible: it means the same as version {version} of {subject}");
+            return format!("compatible: equivalent to version {version} of {subject}");
         }
         let against = match self.versions.as_slice() {
             [] => "which has no versions yet".to_owned(),
@@ -165,7 +165,7 @@ impl From<SchemaBreak> for Break {
     }
 }
 
-/// Who cannot read whom, as a heading.
+/// Returns the heading that says which readers cannot read which data.
 fn for_whom(direction: &str) -> &str {
     match direction {
         "new_reads_old" => "readers of the new schema cannot read what was written with",
@@ -185,7 +185,7 @@ impl Output for Verdict {
                 lines.push(String::new());
                 lines.push(format!("{} version {}:", for_whom(&found.direction), found.version));
             }
-            let path = if found.path.is_empty() { "(the top)" } else { &found.path };
+            let path = if found.path.is_empty() { "(root)" } else { &found.path };
             lines.push(format!("  {path}  [{}]", found.rule));
             if !(found.old.is_empty() && found.new.is_empty()) {
                 for (sign, text) in [("-", &found.old), ("+", &found.new)] {
@@ -211,7 +211,7 @@ impl Output for Verdict {
 
     fn notes(&self) -> Vec<String> {
         match self.truncated {
-            true => vec!["there is more than is listed; mend these first".to_owned()],
+            true => vec!["more problems were found than are listed; fix these first".to_owned()],
             false => Vec::new(),
         }
     }
@@ -220,9 +220,9 @@ impl Output for Verdict {
         let count = self.breaks.len();
         (!self.compatible).then(|| {
             format!(
-                "subject `{}` would not take it: {count} {}",
+                "subject `{}` would reject the definition: {count} {}",
                 self.subject,
-                if count == 1 { "break" } else { "breaks" }
+                if count == 1 { "incompatibility" } else { "incompatibilities" }
             )
         })
     }
@@ -290,11 +290,11 @@ mod tests {
         .assert_eq(&verdict.text());
         assert_eq!(
             verdict.refused().as_deref(),
-            Some("subject `orders` would not take it: 3 breaks")
+            Some("subject `orders` would reject the definition: 3 incompatibilities")
         );
         let fine = CheckSchemaResponse { compatible: true, same_as: Some(3), ..Default::default() };
         let fine = Verdict::of("orders".into(), fine);
-        assert_eq!(fine.text(), "compatible: it means the same as version 3 of orders");
+        assert_eq!(fine.text(), "compatible: equivalent to version 3 of orders");
         assert_eq!(fine.refused(), None);
     }
 }

@@ -1,32 +1,32 @@
-//! A definition as two verbs take it: from a file or as text, with its type.
+//! Arguments shared by the schema operations: a subject, and a definition from a file or as text.
 
 use crate::error::OpError;
 use crate::words;
 use danube_core::{SchemaType, SubjectName};
 use std::path::PathBuf;
 
-/// The subject a verb is about.
+/// The schema subject that an operation acts on.
 #[derive(Debug, Clone, clap::Args)]
 pub struct SubjectArg {
-    /// The subject, such as `order-events`
+    /// Subject name, such as `order-events`
     #[arg(value_name = "SUBJECT")]
     subject: String,
 }
 
 impl SubjectArg {
-    /// The name.
+    /// Returns the parsed subject name.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage), saying what is wrong with it.
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the name is invalid.
     pub(super) fn name(&self) -> Result<SubjectName, OpError> {
         Ok(SubjectName::parse(&self.subject)?)
     }
 }
 
-/// A definition and its type.
+/// A schema definition and its type.
 #[derive(Debug, clap::Args)]
 pub struct DefinitionArg {
-    /// Its language, or what a message is where it has none
+    /// Schema language, or a primitive message type that needs no definition
     #[arg(long, value_name = "TYPE", value_parser = words::schema_type())]
     schema_type: String,
     #[command(flatten)]
@@ -36,21 +36,21 @@ pub struct DefinitionArg {
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 struct Source {
-    /// The file that has the definition
+    /// File that contains the schema definition
     #[arg(long, value_name = "FILE")]
-    // A program that sends a document sends the definition in it.
+    // Command line only: callers that send JSON arguments use `schema`.
     file: Option<PathBuf>,
-    /// The definition itself
+    /// Text of the schema definition
     #[arg(long, value_name = "TEXT")]
     schema: Option<String>,
 }
 
 impl DefinitionArg {
-    /// Type and bytes.
+    /// Returns the schema type and the bytes of the definition.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) when the type is unknown, nothing was given, or
-    /// the file cannot be read.
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the type is unknown, a required definition
+    /// is missing, or the file cannot be read.
     pub(super) fn read(self) -> Result<(SchemaType, Vec<u8>), OpError> {
         let schema_type: SchemaType = self.schema_type.parse()?;
         let plain =
@@ -65,7 +65,7 @@ impl DefinitionArg {
             (None, Some(text)) => text.into_bytes(),
             (None, None) if plain => Vec::new(),
             (None, None) => {
-                return Err(OpError::usage(format!("there is no {schema_type} definition"))
+                return Err(OpError::usage(format!("the {schema_type} definition is missing"))
                     .help("give --file FILE or --schema TEXT"));
             }
         };

@@ -1,4 +1,4 @@
-//! `schemas delete`.
+//! `schemas delete`: deletes schema versions.
 
 use super::definition::SubjectArg;
 use crate::channel::{self, call};
@@ -11,14 +11,15 @@ use danube_wire::proto::danube_schema::DeleteSchemaVersionRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Delete a version of a subject, or all of them; messages that carry it count as unknown then
+/// Delete one or all versions of a subject; messages that use a deleted version then count as
+/// having an unknown schema
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     #[command(flatten)]
     subject: SubjectArg,
     #[command(flatten)]
     what: What,
-    /// Say that you mean it
+    /// Confirm the deletion (required)
     #[arg(short = 'y', long, visible_alias = "yes")]
     confirm: bool,
 }
@@ -26,15 +27,15 @@ pub struct Delete {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct What {
-    /// This version
+    /// Version to delete
     #[arg(long, value_name = "N")]
     version: Option<u32>,
-    /// All versions; the history of the subject stays
+    /// Delete all versions; the subject's change history is kept
     #[arg(long)]
     all: bool,
 }
 
-/// What is gone.
+/// The schema versions that were deleted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deleted {
     subject: String,
@@ -54,11 +55,11 @@ impl Operation for Delete {
         let subject = self.subject.name()?;
         if !self.confirm {
             return Err(OpError::usage(format!(
-                "deleting from subject `{subject}` cannot be taken back"
+                "deleting from subject `{subject}` cannot be undone"
             ))
-            .help("give --confirm to do it"));
+            .help("give --confirm to proceed"));
         }
-        let doing = format!("subject `{subject}` keeps what it has");
+        let doing = format!("failed to delete from subject `{subject}`");
         let failed = |status| channel::error(&doing, &status);
         let versions = match (self.what.version, self.what.all) {
             (Some(version), false) => {

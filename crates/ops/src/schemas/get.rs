@@ -1,4 +1,4 @@
-//! `schemas get`.
+//! `schemas get`: prints one schema version.
 
 use super::at_seconds;
 use crate::channel::{self, call};
@@ -14,12 +14,12 @@ use danube_wire::proto::danube_schema::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print a version of a schema: the latest, or the one with that number
+/// Print the latest or a specific version of a schema
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
     which: Which,
-    /// The version [default: the latest]
+    /// Version number [default: the latest]
     #[arg(long, value_name = "N")]
     version: Option<u32>,
 }
@@ -27,15 +27,15 @@ pub struct Get {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct Which {
-    /// The subject
+    /// Subject name
     #[arg(long, value_name = "SUBJECT")]
     subject: Option<String>,
-    /// The id that messages carry
+    /// Schema ID, as carried by messages
     #[arg(long, value_name = "ID")]
     id: Option<u64>,
 }
 
-/// One version of a subject.
+/// One version of a schema subject.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Version {
     subject: String,
@@ -45,11 +45,11 @@ pub struct Version {
     compatibility_mode: String,
     fingerprint: String,
     created_by: String,
-    /// In seconds since 1970.
+    /// Registration time, in seconds since the Unix epoch.
     created_at: u64,
     description: String,
     tags: Vec<String>,
-    /// Exactly as it was registered.
+    /// The definition, exactly as it was registered.
     definition: String,
 }
 

@@ -1,4 +1,4 @@
-//! `schemas get-compatibility`.
+//! `schemas get-compatibility`: shows a subject's compatibility settings.
 
 use super::definition::SubjectArg;
 use crate::channel::{self, call};
@@ -10,14 +10,14 @@ use danube_wire::proto::control::DescribeSubjectRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print what a subject promises about its versions, and which topics depend on it
+/// Show a subject's compatibility mode and versions, and the topics that use it
 #[derive(Debug, clap::Args)]
 pub struct GetCompatibility {
     #[command(flatten)]
     subject: SubjectArg,
 }
 
-/// The promise.
+/// A subject's compatibility settings, its versions and the topics that use it.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Promise {
     subject: String,
@@ -59,7 +59,7 @@ impl Operation for GetCompatibility {
     }
 }
 
-/// The mode, with the level where the language has one.
+/// Formats a compatibility mode, with the strictness level if the schema language has one.
 pub(super) fn with_level(
     mode: &str,
     schema_type: Option<&str>,

@@ -1,4 +1,4 @@
-//! `schemas history`: who changed what, and when.
+//! `schemas history`: shows the change history of a subject or of a topic's schema settings.
 
 use super::or_dash;
 use crate::channel::{self, call};
@@ -14,25 +14,26 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Print who changed a subject, or how a topic validates: when, and from what to what
+/// Show the change history of a subject, or of a topic's schema settings: who changed what and
+/// when, with old and new values
 #[derive(Debug, clap::Args)]
 pub struct History {
-    /// The subject, also one that was deleted
+    /// Subject name; a deleted subject also has a history
     #[arg(value_name = "SUBJECT", required_unless_present = "topic")]
     subject: Option<String>,
-    /// A topic instead: who changed its subject and its validation
+    /// Show changes to this topic's subject and validation policy instead
     #[arg(long, value_name = "TOPIC", conflicts_with = "subject")]
     topic: Option<String>,
 }
 
-/// Oldest first; the latest 200.
+/// The latest 200 schema changes, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Entries(Vec<Entry>);
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Entry {
-    /// In milliseconds since 1970.
+    /// Time of the change, in milliseconds since the Unix epoch.
     at: u64,
     by: String,
     event: String,
@@ -84,7 +85,7 @@ impl From<SchemaHistoryEntry> for Entry {
     }
 }
 
-/// A document on one line, without its punctuation.
+/// Formats a JSON value on one line, with object fields as `key=value`.
 fn shown(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

@@ -1,4 +1,4 @@
-//! `schemas list-subjects`.
+//! `schemas list-subjects`: lists the subjects in the schema registry.
 
 use super::or_dash;
 use crate::channel::{self, call};
@@ -11,11 +11,11 @@ use danube_wire::proto::danube_schema::ListSubjectsRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print all subjects
+/// List all schema subjects
 #[derive(Debug, clap::Args)]
 pub struct ListSubjects {}
 
-/// Subjects by name.
+/// Schema subjects, sorted by name.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Listed(Vec<Subject>);
@@ -48,7 +48,7 @@ impl Operation for ListSubjects {
             subject: wire.subject,
             schema_type: wire.schema_type,
             latest_version: wire.latest_version,
-            // In upper case on this one message of the wire.
+            // Only this message of the compatible API has the mode in upper case.
             compatibility_mode: wire.compatibility_mode.to_ascii_lowercase(),
             schema_id: wire.schema_id,
             tags: wire.tags,

@@ -24,12 +24,12 @@ pub use versions::Versions;
 use danube_core::WallMs;
 use danube_core::position::Rfc3339;
 
-/// A time of the compatible wire, which counts seconds.
+/// Formats a timestamp of the compatible API, which is in seconds since the Unix epoch.
 fn at_seconds(seconds: u64) -> String {
     Rfc3339(WallMs(seconds.saturating_mul(1_000))).to_string()
 }
 
-/// `-` for nothing.
+/// Returns the text escaped to one line, or `-` if it is empty.
 fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { crate::view::one_line(text) }
 }

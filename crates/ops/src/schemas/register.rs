@@ -1,4 +1,4 @@
-//! `schemas register`.
+//! `schemas register`: adds a schema version.
 
 use super::definition::{DefinitionArg, SubjectArg};
 use crate::channel::{self, call};
@@ -10,28 +10,29 @@ use danube_wire::proto::danube_schema::RegisterSchemaRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Add a version to a subject; a definition that means the same as a version is that version
+/// Register a new version of a subject; a definition that is equivalent to an existing version
+/// returns that version
 #[derive(Debug, clap::Args)]
 pub struct Register {
     #[command(flatten)]
     subject: SubjectArg,
     #[command(flatten)]
     definition: DefinitionArg,
-    /// What it is, for people
+    /// Human-readable description of the schema
     #[arg(long, value_name = "TEXT", default_value = "")]
     description: String,
-    /// Words to find it by; may be given several times
+    /// Tag to attach to the schema; repeatable
     #[arg(long, value_name = "TAG", num_args = 1..)]
     tags: Vec<String>,
 }
 
-/// The version.
+/// The schema version that the definition is registered as.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Registered {
     subject: String,
     schema_id: u64,
     version: u32,
-    /// False when it was registered before.
+    /// False if an equivalent definition was already registered.
     is_new_version: bool,
     fingerprint: String,
 }
@@ -58,7 +59,7 @@ impl Operation for Register {
         });
         let mut schemas = session.schemas().await?;
         let answer = call(schemas.register_schema(request)).await.map_err(|status| {
-            channel::error(&format!("subject `{subject}` gets no new version"), &status)
+            channel::error(&format!("failed to register a version of subject `{subject}`"), &status)
         })?;
         Ok(Registered {
             subject: subject.to_string(),
@@ -81,7 +82,10 @@ impl Output for Registered {
     fn notes(&self) -> Vec<String> {
         match self.is_new_version {
             true => Vec::new(),
-            false => vec![format!("it means the same as version {}, so it is that", self.version)],
+            false => vec![format!(
+                "the definition is equivalent to version {}; no new version was created",
+                self.version
+            )],
         }
     }
 }

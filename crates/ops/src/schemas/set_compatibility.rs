@@ -1,4 +1,4 @@
-//! `schemas set-compatibility`.
+//! `schemas set-compatibility`: changes a subject's compatibility settings.
 
 use super::definition::SubjectArg;
 use super::get_compatibility::with_level;
@@ -14,7 +14,7 @@ use danube_wire::proto::control::SetCompatibilityRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Set what a subject promises about its versions; what is not given stays
+/// Set the compatibility rules for new versions of a subject; omitted options stay unchanged
 #[derive(Debug, clap::Args)]
 pub struct SetCompatibility {
     #[command(flatten)]
@@ -26,18 +26,18 @@ pub struct SetCompatibility {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Change {
-    /// Who must go on reading whose messages
+    /// Compatibility mode: which versions must be able to read each other's messages
     #[arg(long, value_name = "MODE", value_parser = words::compatibility())]
     mode: Option<String>,
-    /// How open objects of JSON Schema are compared
+    /// How strictly JSON Schema objects that allow additional properties are compared
     #[arg(long, value_name = "LEVEL", value_parser = words::json_level())]
     json_level: Option<String>,
-    /// What of a Protobuf schema others depend on
+    /// Which aspects of a Protobuf schema must stay compatible
     #[arg(long, value_name = "LEVEL", value_parser = words::protobuf_level())]
     protobuf_level: Option<String>,
 }
 
-/// What the subject promises from now on.
+/// The subject's compatibility settings after the change.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Promised {
     subject: String,

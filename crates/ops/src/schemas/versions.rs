@@ -1,4 +1,4 @@
-//! `schemas versions`.
+//! `schemas versions`: lists the versions of a subject.
 
 use super::definition::SubjectArg;
 use super::{at_seconds, or_dash};
@@ -12,14 +12,14 @@ use danube_wire::proto::danube_schema::ListVersionsRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the versions of a subject
+/// List the versions of a subject
 #[derive(Debug, clap::Args)]
 pub struct Versions {
     #[command(flatten)]
     subject: SubjectArg,
 }
 
-/// Versions by number.
+/// The versions of a subject, sorted by number.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Listed(Vec<Version>);
@@ -28,7 +28,7 @@ pub struct Listed(Vec<Version>);
 struct Version {
     version: u32,
     schema_id: u64,
-    /// In seconds since 1970.
+    /// Registration time, in seconds since the Unix epoch.
     created_at: u64,
     created_by: String,
     description: String,

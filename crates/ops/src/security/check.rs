@@ -1,4 +1,4 @@
-//! `security check`.
+//! `security check`: explains an authorization decision.
 
 use super::{Grant, place};
 use crate::channel::{self, call};
@@ -11,36 +11,37 @@ use danube_wire::proto::control::CheckAccessRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Tell whether somebody may do something, and which binding says so or what would
+/// Check whether a principal has a permission, and show the binding that grants it or the roles
+/// that would
 #[derive(Debug, clap::Args)]
 pub struct Check {
-    /// Who: `user:ann` or `service_account:shop`
+    /// Principal to check: `user:ann` or `service_account:shop`
     #[arg(long, value_name = "PRINCIPAL")]
     principal: String,
-    /// What it takes
+    /// Permission to check
     #[arg(long, value_name = "PERMISSION", value_parser = words::permission())]
     permission: String,
-    /// A topic, `/agents/tasks`, or a namespace, `agents`; the cluster where it is left out
+    /// Topic (`/agents/tasks`) or namespace (`agents`) to check on; the cluster if omitted
     #[arg(long, value_name = "RESOURCE", default_value = "")]
     resource: String,
 }
 
-/// Whether somebody may do something.
+/// The result of checking whether a principal has a permission.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Verdict {
-    /// Who.
+    /// The principal that was checked.
     principal: String,
-    /// What it takes.
+    /// The permission that was checked.
     permission: String,
-    /// On what; empty for the cluster.
+    /// The topic or namespace that was checked; empty for the cluster.
     resource: String,
-    /// Whether they may.
+    /// Whether the principal has the permission.
     allowed: bool,
-    /// Whether the broker's configuration allows them everything.
+    /// Whether the broker's configuration gives the principal full access.
     by_configuration: bool,
-    /// The bindings that allow it.
+    /// The bindings that grant the permission.
     grants: Vec<Grant>,
-    /// Roles that would, if a binding gave one there.
+    /// Roles that would grant the permission if they were bound on this resource.
     roles: Vec<String>,
 }
 
@@ -63,7 +64,10 @@ impl Operation for Check {
         let mut control = session.control().await?;
         let answer =
             call(control.check_access(session.request(request))).await.map_err(|status| {
-                channel::error(&format!("what `{principal}` may do cannot be told"), &status)
+                channel::error(
+                    &format!("failed to check the permissions of `{principal}`"),
+                    &status,
+                )
             })?;
         Ok(Verdict {
             principal,
@@ -86,7 +90,7 @@ impl Verdict {
 impl Output for Verdict {
     fn text(&self) -> String {
         if self.by_configuration {
-            return "yes: the broker's configuration allows them everything".to_owned();
+            return "yes: the broker's configuration gives this principal full access".to_owned();
         }
         let by = self.grants.iter().map(|grant| {
             let place = place(&grant.scope, &grant.resource);
@@ -99,8 +103,8 @@ impl Output for Verdict {
         let Verdict { principal, permission, .. } = self;
         (!self.allowed).then(|| {
             format!(
-                "no binding gives `{principal}` {permission} on {}; one with a role of {} would: \
-                 `danube ctl security bindings create`",
+                "no binding gives `{principal}` {permission} on {}; to allow it, bind one of \
+                 the roles {}: `danube ctl security bindings create`",
                 self.on(),
                 self.roles.join(", ")
             )

@@ -1,4 +1,4 @@
-//! Operations on who may do what: one folder per thing, one file per verb.
+//! Operations on authentication and authorization: roles, bindings, tokens and the audit log.
 
 pub mod audit;
 pub mod bindings;
@@ -14,18 +14,18 @@ use danube_wire::proto::control;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Something that a binding gives.
+/// The roles and permissions that one binding grants.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Grant {
     /// The binding's id.
     binding: String,
-    /// Where it counts: `cluster`, `namespace` or `topic`.
+    /// Scope of the binding: `cluster`, `namespace` or `topic`.
     scope: String,
-    /// Which namespace or topics; empty for the cluster.
+    /// The namespace or topics that the binding applies to; empty for cluster scope.
     resource: String,
-    /// The roles that it gives.
+    /// The roles that the binding grants.
     roles: Vec<String>,
-    /// What these allow.
+    /// The permissions that the granted roles contain.
     permissions: Vec<String>,
 }
 
@@ -36,7 +36,7 @@ impl From<control::Grant> for Grant {
     }
 }
 
-/// Where a binding counts, for people.
+/// Formats a binding's scope and resource for display.
 fn place(scope: &str, resource: &str) -> String {
     if resource.is_empty() { scope.to_owned() } else { format!("{scope} {resource}") }
 }

@@ -1,4 +1,4 @@
-//! `security whoami`.
+//! `security whoami`: shows the caller's identity and permissions.
 
 use super::{Grant, place};
 use crate::channel::{self, call};
@@ -11,20 +11,20 @@ use danube_wire::proto::control::WhoAmIRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print who you are to the broker, until when, and what you may do
+/// Show the principal that you are authenticated as, when your token expires, and your permissions
 #[derive(Debug, clap::Args)]
 pub struct WhoAmI {}
 
-/// Who the caller is to the broker.
+/// The caller's identity and permissions, as the broker sees them.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Identity {
-    /// `user:ann`; null where the broker asks nobody for a token.
+    /// The authenticated principal, such as `user:ann`; null if authentication is off.
     principal: Option<String>,
-    /// Until when the token is good.
+    /// When the token expires.
     expires_at: Option<String>,
-    /// Whether everything is allowed, whatever bindings say.
+    /// Whether the caller has full access regardless of bindings.
     may_do_everything: bool,
-    /// What bindings give.
+    /// The roles and permissions that bindings grant to the caller.
     grants: Vec<Grant>,
 }
 
@@ -41,7 +41,7 @@ impl Operation for WhoAmI {
         let mut control = session.control().await?;
         let answer = call(control.who_am_i(session.request(WhoAmIRequest {}))).await;
         let answer = answer
-            .map_err(|status| channel::error("the broker does not say who you are", &status))?;
+            .map_err(|status| channel::error("failed to look up the caller's identity", &status))?;
         Ok(Identity {
             principal: answer.principal,
             expires_at: answer.expires_at_ms.map(view::time),
@@ -54,16 +54,16 @@ impl Operation for WhoAmI {
 impl Output for Identity {
     fn text(&self) -> String {
         let (Some(principal), Some(expires_at)) = (&self.principal, &self.expires_at) else {
-            return "nobody in particular: this broker asks for no token, and whoever reaches it may \
-                    do everything"
+            return "anonymous: authentication is off, so every client that reaches this broker has \
+                 full access"
                 .to_owned();
         };
         let who = format!("{principal}, until {expires_at}");
         if self.may_do_everything {
-            return format!("{who}\nmay do everything: the broker's configuration says so");
+            return format!("{who}\nfull access, granted by the broker's configuration");
         }
         if self.grants.is_empty() {
-            return format!("{who}\nmay do nothing: no binding gives it a role");
+            return format!("{who}\nno permissions: no binding grants this principal a role");
         }
         let mut table = Table::new(&["ON", "ROLES", "PERMISSIONS", "BINDING"]);
         for grant in &self.grants {

@@ -1,4 +1,4 @@
-//! `tasks cancel`.
+//! `tasks cancel`: cancels a task tree across topics.
 
 use super::{Within, find};
 use crate::channel::{self, call};
@@ -14,15 +14,16 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// Cancel a tree of tasks: those that run are interrupted, and no other starts
+/// Cancel a tree of tasks: running tasks are interrupted and the rest never start
 #[derive(Debug, clap::Args)]
 pub struct Cancel {
-    /// The tree: what its messages have as x-danube-root-msg-id, or a task such as /default/jobs@17
+    /// Root of the tree: the x-danube-root-msg-id attribute of its messages, or a task such as
+    /// /default/jobs@17
     #[arg(value_name = "ROOT", value_parser = NonEmptyStringValueParser::new())]
     root: String,
     #[command(flatten)]
     within: Within,
-    /// Why, for whoever looks at these tasks
+    /// Reason to record on the cancelled tasks
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -37,7 +38,7 @@ impl Operation for Cancel {
     };
 
     fn warning(&self) -> Option<String> {
-        Some(format!("no task of `{}` will run any more", self.root))
+        Some(format!("all tasks of the tree `{}` will be cancelled", self.root))
     }
 
     async fn run(self, session: &Session) -> Result<Cancelled, OpError> {
@@ -48,7 +49,8 @@ impl Operation for Cancel {
             self.cancel_on(session, search.topic, &mut done).await?;
             return Ok(done);
         }
-        // Until it is interrupted, a task may submit another to a topic that had none.
+        // Search until no new topic turns up: before it is interrupted, a task may submit a child
+        // to a topic that had no task of this tree.
         loop {
             let (found, before) = (find(session, search.clone()).await?, done.topics.len());
             done.gaps = found.gaps;
@@ -61,10 +63,14 @@ impl Operation for Cancel {
                 .await?;
             }
             match done.topics.len() {
-        0 => return Err(Fault::not_found(format!("no task of `{}` was found; name a topic with --topic to cancel it there all the same", self.root)).into()),
-        now if now == before => return Ok(done),
-        _ => {}
-    }
+                0 => return Err(Fault::not_found(format!(
+                    "no task of `{}` was found; use --topic to cancel the tree on a topic anyway",
+                    self.root
+                ))
+                .into()),
+                now if now == before => return Ok(done),
+                _ => {}
+            }
         }
     }
 }
@@ -91,15 +97,15 @@ impl Cancel {
     }
 }
 
-/// What was cancelled.
+/// The result of cancelling a task tree.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Cancelled {
     root: String,
-    /// Where nothing of it starts any more.
+    /// Topics on which no task of the tree will start any more.
     topics: BTreeSet<String>,
-    /// Tasks that were taken from their workers.
+    /// Number of running tasks that were interrupted.
     interrupted: u32,
-    /// Where it was not looked for, and may go on.
+    /// Topics or brokers that could not be searched; tasks of the tree may still run there.
     gaps: Vec<String>,
 }
 
@@ -108,7 +114,9 @@ impl Output for Cancelled {
         let mut lines: Vec<_> =
             self.topics.iter().map(|topic| format!("cancelled {} on {topic}", self.root)).collect();
         lines.push(format!("interrupted: {}", self.interrupted));
-        lines.extend(self.gaps.iter().map(|gap| format!("it may go on elsewhere: {gap}")));
+        lines.extend(
+            self.gaps.iter().map(|gap| format!("tasks may still be running elsewhere: {gap}")),
+        );
         view::lines(&lines)
     }
 }

@@ -1,4 +1,4 @@
-//! `tasks get`.
+//! `tasks get`: shows one task.
 
 use super::{Task, TaskArg, Tasks, find};
 use crate::error::OpError;
@@ -11,7 +11,7 @@ use danube_wire::proto::task::ListTasksRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print how one task stands, finished or not
+/// Show the state of one task, whether it has finished or not
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
@@ -36,15 +36,14 @@ impl Operation for Get {
                 Err(Fault::not_found(format!("there is no task `{id}`; see danube ctl tasks list"))
                     .into())
             }
-            Tasks { gaps, .. } => Err(OpError::refused(format!(
-                "task `{id}` cannot be looked at: {}",
-                gaps.join("; ")
-            ))),
+            Tasks { gaps, .. } => {
+                Err(OpError::refused(format!("task `{id}` cannot be read: {}", gaps.join("; "))))
+            }
         }
     }
 }
 
-/// A task with each subscription of its topic.
+/// The state of one task in each subscription of its topic.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Found {
     tasks: Vec<Task>,

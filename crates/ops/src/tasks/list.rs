@@ -1,4 +1,4 @@
-//! `tasks list`.
+//! `tasks list`: lists unfinished tasks.
 
 use super::{Tasks, Within, find};
 use crate::error::OpError;
@@ -8,15 +8,15 @@ use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ListTasksRequest;
 
-/// Print unfinished tasks: who runs them and how far they are, or what they wait for
+/// List unfinished tasks with their worker and progress, or what they are waiting for
 #[derive(Debug, clap::Args)]
 pub struct List {
     #[command(flatten)]
     within: Within,
-    /// Only those in this state
+    /// Show only tasks in this state
     #[arg(long, value_name = "STATE", value_parser = words::task_state())]
     state: Option<String>,
-    /// How many at most
+    /// Maximum number of tasks to show
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
 }

@@ -33,10 +33,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The task a verb is about.
+/// The task that an operation acts on.
 #[derive(Debug, clap::Args)]
 struct TaskArg {
-    /// The task: its topic and its offset, such as /default/jobs@17
+    /// Task ID: its topic and offset, such as /default/jobs@17
     #[arg(value_name = "TASK")]
     task: String,
 }
@@ -51,10 +51,10 @@ impl TaskArg {
     }
 }
 
-/// Where tasks are looked for.
+/// The topics in which to search for tasks.
 #[derive(Debug, clap::Args)]
 struct Within {
-    /// A topic, or a pattern such as /agents/** [default: all task queues]
+    /// Topic to search, or a pattern such as /agents/** [default: all task queues]
     #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
 }
@@ -69,34 +69,35 @@ impl Within {
     }
 }
 
-/// A task with one subscription. Times are milliseconds since 1970.
+/// The state of a task in one subscription. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Task {
     id: String,
     subscription: Option<String>,
-    /// running, parked, blocked, retrying, waiting, delayed; dead_lettered, dropped, cancelled, duplicate, done.
+    /// Task state. Unfinished: running, parked, blocked, retrying, waiting or delayed. Finished:
+    /// dead_lettered, dropped, cancelled, duplicate or done.
     state: String,
-    /// What it waits for, or why it has ended.
+    /// What the task is waiting for, or why it ended.
     detail: Option<String>,
-    /// Who runs it.
+    /// The worker that is running the task.
     worker: Option<String>,
-    /// Since when it is in this state.
+    /// When the task entered its current state.
     since: Option<u64>,
-    /// When its lease or its wait ends.
+    /// When the task's lease expires or its wait ends.
     until: Option<u64>,
     attempts: u32,
-    /// What its worker said last.
+    /// The latest progress status that the worker reported.
     status: Option<String>,
-    /// When that was.
+    /// When the worker last reported progress.
     reported: Option<u64>,
     checkpoint_bytes: u32,
     root: Option<String>,
     parent: Option<String>,
-    /// Its fairness key, or else its routing key.
+    /// The task's fairness key, or its routing key if it has none.
     key: Option<String>,
     priority: Option<String>,
     published: Option<u64>,
-    /// In a tree: how many are above it.
+    /// Number of ancestors above the task, in a tree listing.
     depth: usize,
 }
 
@@ -126,13 +127,13 @@ impl From<wire::Task> for Task {
     }
 }
 
-/// Tasks, and how many there are.
+/// A list of tasks with counts by state.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Tasks {
     tasks: Vec<Task>,
-    /// How many of those that were looked at are in which state.
+    /// Number of scanned tasks in each state.
     states: BTreeMap<String, u64>,
-    /// What was not looked at.
+    /// Descriptions of what could not be searched, so the list may be incomplete.
     gaps: Vec<String>,
 }
 
@@ -192,9 +193,9 @@ impl Output for Tasks {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Changed {
     task: String,
-    /// parked or resumed.
+    /// The change that was made: parked or resumed.
     change: &'static str,
-    /// With which it was.
+    /// The subscriptions in which the task was parked or resumed.
     subscriptions: Vec<String>,
 }
 

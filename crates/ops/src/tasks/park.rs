@@ -1,4 +1,4 @@
-//! `tasks park`.
+//! `tasks park`: suspends a task.
 
 use super::{Changed, TaskArg};
 use crate::channel::{self, call};
@@ -9,21 +9,22 @@ use danube_catalog::access::{self, Effect};
 use danube_core::quantity::duration_ms;
 use danube_wire::proto::task::ParkTaskRequest;
 
-/// Have a task wait until it is resumed; whoever runs it loses it, and no attempt is used
+/// Suspend a task until it is resumed; a worker that is running it loses its lease, and no attempt
+/// is used up
 #[derive(Debug, clap::Args)]
 pub struct Park {
     #[command(flatten)]
     task: TaskArg,
-    /// Only for this subscription
+    /// Park the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
-    /// What it waits for
+    /// What the task is waiting for
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// After so long it goes on by itself: 30m, 12h, 7d
+    /// Resume the task automatically after this long, such as 30m, 12h or 7d
     #[arg(long, value_name = "DURATION")]
     at_most: Option<String>,
-    /// The answer that it gets then
+    /// Answer that the task receives if --at-most expires
     #[arg(long, value_name = "TEXT", requires = "at_most")]
     default: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! `tasks resume`.
+//! `tasks resume`: resumes a parked task.
 
 use super::{Changed, TaskArg};
 use crate::channel::{self, call};
@@ -8,15 +8,15 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ResumeTaskRequest;
 
-/// Have a parked task go on
+/// Resume a parked task
 #[derive(Debug, clap::Args)]
 pub struct Resume {
     #[command(flatten)]
     task: TaskArg,
-    /// What its worker is told
+    /// Answer to pass to the worker that continues the task
     #[arg(long, value_name = "TEXT")]
     answer: Option<String>,
-    /// Only for this subscription
+    /// Resume the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }

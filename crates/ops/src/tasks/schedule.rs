@@ -1,4 +1,4 @@
-//! `tasks schedule`.
+//! `tasks schedule`: creates or replaces a recurring schedule.
 
 use crate::args::{Pair, TopicArg, pairs};
 use crate::channel::{self, call};
@@ -11,30 +11,30 @@ use danube_wire::proto::task::{self as wire, SetScheduleRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Have the broker publish a message again and again, once for each nominal time
+/// Publish a message on a recurring schedule, once for each scheduled time
 #[derive(Debug, clap::Args)]
 pub struct Schedule {
     #[command(flatten)]
     topic: TopicArg,
-    /// The name of the schedule
+    /// Schedule name
     #[arg(value_name = "NAME")]
     name: String,
-    /// Minute, hour, day, month and weekday, such as "30 6 * * MON-FRI"
+    /// Cron expression (minute, hour, day, month, weekday), such as "30 6 * * MON-FRI"
     #[arg(long, value_name = "FIELDS", required_unless_present = "every")]
     cron: Option<String>,
-    /// Instead of that: 30s, 5m, 1h
+    /// Fixed interval instead of --cron, such as 30s, 5m or 1h
     #[arg(long, value_name = "DURATION", conflicts_with = "cron")]
     every: Option<String>,
-    /// That of --cron, such as Europe/Vienna [default: UTC]
+    /// Time zone for --cron, such as Europe/Vienna [default: UTC]
     #[arg(long, value_name = "ZONE")]
     timezone: Option<String>,
-    /// The payload, as text
+    /// Message payload, as text
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
-    /// The routing key
+    /// Routing key of the message
     #[arg(short, long, value_name = "KEY")]
     key: Option<String>,
-    /// An attribute
+    /// Message attribute; repeatable
     #[arg(short, long, value_name = "KEY=VALUE")]
     attribute: Vec<Pair>,
 }
@@ -61,7 +61,7 @@ impl Operation for Schedule {
     }
 }
 
-/// Sets a schedule, or removes it.
+/// Creates or replaces a schedule, or removes it if `schedule` is `None`.
 pub(super) async fn set(
     session: &Session,
     topic: &TopicArg,
@@ -83,14 +83,16 @@ pub(super) async fn set(
 pub struct Scheduled {
     topic: String,
     name: String,
-    /// When it fires next, in milliseconds since 1970.
+    /// When the schedule fires next, in milliseconds since the Unix epoch.
     next: Option<u64>,
 }
 
 impl Output for Scheduled {
     fn text(&self) -> String {
-        let when =
-            self.next.map_or_else(|| "no more".to_owned(), |ms| format!("next at {}", time(ms)));
-        format!("schedule {} of {} fires {when}", self.name, self.topic)
+        let when = self.next.map_or_else(
+            || "will not fire again".to_owned(),
+            |ms| format!("fires next at {}", time(ms)),
+        );
+        format!("schedule {} of {} {when}", self.name, self.topic)
     }
 }

@@ -1,4 +1,4 @@
-//! `tasks schedules`.
+//! `tasks schedules`: lists a topic's schedules.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -11,7 +11,7 @@ use danube_wire::proto::task::{ListSchedulesRequest, ListedSchedule};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the schedules of a topic, and when each fires next
+/// List the schedules of a topic, and when each fires next
 #[derive(Debug, clap::Args)]
 pub struct Schedules {
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub struct Listed {
 struct One {
     name: String,
     when: String,
-    /// In milliseconds since 1970; 0 is never.
+    /// When the schedule fires next, in milliseconds since the Unix epoch; 0 means never.
     next: u64,
 }
 

@@ -1,4 +1,4 @@
-//! `tasks tree`.
+//! `tasks tree`: shows a task tree.
 
 use super::{Task, Tasks, Within, find};
 use crate::error::OpError;
@@ -9,10 +9,11 @@ use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ListTasksRequest;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Print the tasks of a tree across topics, each below its parent
+/// Show a tree of tasks across topics, each task indented below its parent
 #[derive(Debug, clap::Args)]
 pub struct Tree {
-    /// The tree: what its messages have as x-danube-root-msg-id, or a task such as /default/jobs@17
+    /// Root of the tree: the x-danube-root-msg-id attribute of its messages, or a task such as
+    /// /default/jobs@17
     #[arg(value_name = "ROOT", value_parser = NonEmptyStringValueParser::new())]
     root: String,
     #[command(flatten)]
@@ -36,7 +37,8 @@ impl Operation for Tree {
     }
 }
 
-/// Parents are free text: one that is not there, or a circle of them, loses no task.
+/// Orders tasks depth-first below their parents and sets their depth. Parent IDs are free text, so
+/// tasks with a missing parent or in a cycle are still included.
 fn below_parents(mut tasks: Vec<Task>) -> Vec<Task> {
     tasks.sort_by_key(|task| (task.published, task.id.len(), task.id.clone()));
     let ids: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();

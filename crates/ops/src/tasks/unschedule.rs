@@ -1,4 +1,4 @@
-//! `tasks unschedule`.
+//! `tasks unschedule`: removes a schedule.
 
 use super::schedule::{Scheduled, set};
 use crate::args::TopicArg;
@@ -7,12 +7,12 @@ use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 
-/// Remove a schedule; what it has published stays
+/// Remove a schedule; messages that it has already published are kept
 #[derive(Debug, clap::Args)]
 pub struct Unschedule {
     #[command(flatten)]
     topic: TopicArg,
-    /// The name of the schedule
+    /// Schedule name
     #[arg(value_name = "NAME")]
     name: String,
 }

@@ -1,4 +1,4 @@
-//! `templates delete`.
+//! `templates delete`: deletes a topic template.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -10,15 +10,15 @@ use danube_wire::proto::control::DeleteTemplateRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Delete a template; the topics that it made stay, and no longer expire
+/// Delete a template; topics created from it are kept and no longer expire
 #[derive(Debug, clap::Args)]
 pub struct Delete {
-    /// Its pattern, as `templates list` has it
+    /// Template pattern, as shown by `templates list`
     #[arg(value_name = "PATTERN")]
     pattern: String,
 }
 
-/// What was deleted.
+/// The template that was deleted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deleted {
     #[schemars(with = "String")]
@@ -36,7 +36,7 @@ impl Operation for Delete {
 
     fn warning(&self) -> Option<String> {
         Some(format!(
-            "template `{}` will be gone; the topics that it made stay",
+            "template `{}` will be deleted; topics created from it are kept",
             self.pattern.escape_debug()
         ))
     }

@@ -1,4 +1,4 @@
-//! `templates get`.
+//! `templates get`: shows one topic template.
 
 use super::{Template, templates};
 use crate::error::OpError;
@@ -8,10 +8,10 @@ use crate::view::Table;
 use danube_catalog::access::{self, Effect};
 use danube_core::TopicPattern;
 
-/// Print what a template makes of the topics that it matches
+/// Show the settings that a template gives to the topics that match it
 #[derive(Debug, clap::Args)]
 pub struct Get {
-    /// Its pattern, as `templates list` has it
+    /// Template pattern, as shown by `templates list`
     #[arg(value_name = "PATTERN")]
     pattern: String,
 }
@@ -28,7 +28,9 @@ impl Operation for Get {
     async fn run(self, session: &Session) -> Result<Template, OpError> {
         let pattern = TopicPattern::parse(&self.pattern)?;
         let found = templates(session, Some(&pattern)).await?.pop();
-        found.ok_or_else(|| OpError::refused(format!("the broker left out template `{pattern}`")))
+        found.ok_or_else(|| {
+            OpError::refused(format!("the broker's response does not contain template `{pattern}`"))
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! `templates list`.
+//! `templates list`: lists topic templates.
 
 use super::{Template, templates};
 use crate::error::OpError;
@@ -9,11 +9,11 @@ use danube_catalog::access::{self, Effect};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print all templates, the more specific first: the first that matches a topic makes it
+/// List all templates, most specific first; a new topic is created from the first one that matches
 #[derive(Debug, clap::Args)]
 pub struct List {}
 
-/// Templates, the more specific first.
+/// Topic templates, most specific first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Templates(Vec<Template>);

@@ -1,4 +1,5 @@
-//! Operations on templates: one file per verb. `apply` makes and changes them.
+//! Operations on topic templates: one file per verb. Templates are created and changed with
+//! `apply`.
 
 mod delete;
 mod get;
@@ -18,14 +19,14 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// What topics are that nobody made before their first use.
+/// Settings for topics that are created automatically on first use.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Template {
-    /// Which topics.
+    /// The pattern of topic names that the template matches.
     pattern: String,
-    /// What they are, in the names that plans have for the fields.
+    /// The settings for new topics, under the field names that manifest plans use.
     settings: BTreeMap<String, Value>,
-    /// Topics and topic partitions that are there and that it made.
+    /// Number of existing topics and topic partitions that were created from the template.
     topics: u32,
 }
 
@@ -38,7 +39,7 @@ impl From<control::Template> for Template {
 }
 
 impl Template {
-    /// A setting as a word; `-` where it is not set.
+    /// Returns a setting as text, or `-` if it is not set.
     fn word(&self, name: &str) -> String {
         match self.settings.get(name) {
             Some(Value::String(word)) => word.clone(),
@@ -48,7 +49,7 @@ impl Template {
     }
 }
 
-/// The templates, or the one with this pattern.
+/// Fetches all templates, or only the one with `pattern`.
 async fn templates(
     session: &Session,
     pattern: Option<&TopicPattern>,

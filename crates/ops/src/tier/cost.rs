@@ -1,4 +1,4 @@
-//! `tier cost`.
+//! `tier cost`: estimates the daily use of remote storage.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -12,31 +12,31 @@ use serde::Serialize;
 
 const DAY_MS: f64 = 86_400_000.0;
 
-/// Print what the log costs in the shared store a day: requests and bytes, by topic
+/// Estimate the daily remote storage usage in requests and bytes, by topic
 #[derive(Debug, clap::Args)]
 pub struct Cost {
-    /// How many topics to tell of, those that cost the most first
+    /// Maximum number of topics to show, most expensive first
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
 }
 
-/// A day at the rate of the time that was measured.
+/// Remote storage usage, extrapolated from the measurement period to one day.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Daily {
-    /// How long was measured, in milliseconds; absent where no log is shipped to a shared store.
+    /// Length of the measurement period in milliseconds; absent if there is no remote storage.
     measured_ms: Option<u64>,
-    /// All together: states and files that a restore needs, too.
+    /// Total write requests per day, including the checkpoints and segments that a restore needs.
     writes: u64,
     reads: u64,
     bytes: u64,
-    /// Those that cost the most first.
+    /// Usage by topic, most expensive first.
     topics: Vec<Topic>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Topic {
     topic: String,
-    /// Writes that are made for it. Several topics share most of them.
+    /// The topic's share of the write requests per day. Most requests carry data of several topics.
     writes: f64,
     bytes: u64,
 }
@@ -82,7 +82,7 @@ impl Daily {
 impl Output for Daily {
     fn text(&self) -> String {
         let Some(measured_ms) = self.measured_ms else {
-            return "no log is shipped to a shared store, so there is nothing to pay".to_owned();
+            return "the log is not uploaded to remote storage, so there is no cost".to_owned();
         };
         let megabytes = |bytes: u64| format!("{:.1}", bytes as f64 / 1e6);
         let mut table = Table::new(&["TOPIC", "WRITES A DAY", "MB A DAY"]);
@@ -90,7 +90,7 @@ impl Output for Daily {
             table.row([topic.clone(), format!("{writes:.0}"), megabytes(*bytes)]);
         }
         format!(
-            "{}\nAll together: {} writes, {} reads and {} MB a day, at the rate of the last {} s",
+            "{}\nTotal: {} writes, {} reads and {} MB a day, at the rate of the last {} s",
             table.render(),
             self.writes,
             self.reads,

@@ -1,4 +1,4 @@
-//! Operations on what the shared store has of the log: one file per verb.
+//! Operations on the log's use of remote storage: one file per verb.
 
 mod cost;
 

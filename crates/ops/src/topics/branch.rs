@@ -1,4 +1,4 @@
-//! `topics branch`: a new topic that begins with what another one has.
+//! `topics branch`: creates a topic that starts with the messages of another.
 
 use crate::args::{TopicArg, topic_name};
 use crate::channel::{self, call};
@@ -11,35 +11,37 @@ use danube_wire::proto::danube_admin::BranchTopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Make a topic that begins with the messages of another one, and goes on alone
+/// Create a topic that starts with the messages of another topic and then continues independently;
+/// no data is copied
 #[derive(Debug, clap::Args)]
 pub struct Branch {
     #[command(flatten)]
     source: TopicArg,
-    /// The topic to make, set up as the other one is and without its subscriptions
+    /// Name of the new topic; it gets the source's settings but not its subscriptions
     #[arg(value_name = "TARGET")]
     target: String,
     #[command(flatten)]
     until: Until,
 }
 
-/// The last message that both have, in one of three ways; all that there are by now if none is given.
+/// The last message that the branch shares with its source, given in one of three ways. Defaults to
+/// the latest message.
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 struct Until {
-    /// The last message that both have: latest, offset:N or time:RFC3339 [default: latest]
+    /// Last message to include in the branch: latest, offset:N or time:RFC3339 [default: latest]
     #[arg(long, value_name = "POSITION")]
     at: Option<Position>,
-    /// The last message that both have, as --at offset:N does
+    /// Offset of the last message to include; the same as --at offset:N
     #[arg(long, value_name = "N")]
     at_offset: Option<u64>,
-    /// Both have what came up to this time, in nanoseconds since 1970
+    /// Include messages up to this time, in nanoseconds since the Unix epoch
     #[arg(long, value_name = "NS")]
     at_timestamp_ns: Option<u64>,
 }
 
 impl Until {
-    /// An offset or a time, as the call wants them.
+    /// Returns the `at_offset` and `at_timestamp_ns` fields of the request. At most one is set.
     fn place(&self) -> Result<(Option<u64>, Option<u64>), OpError> {
         match (self.at, self.at_offset, self.at_timestamp_ns) {
             (None, offset, ns) if offset.is_none() || ns.is_none() => Ok((offset, ns)),
@@ -49,23 +51,25 @@ impl Until {
                 Ok((None, Some(ms.saturating_mul(1_000_000))))
             }
             (Some(Position::Earliest), None, None) => Err(OpError::usage(
-                "a branch that ends with the earliest message is made with --at-offset",
+                "--at earliest is not supported; use --at-offset to end a branch at the \
+                 first message",
             )),
             _ => Err(OpError::usage("give one of at, at_offset and at_timestamp_ns")),
         }
     }
 }
 
-/// What was made.
+/// The branch that was created.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Branched {
     topic: String,
     source: String,
-    /// The last offset that both have; with partitions, the highest of them.
+    /// The last offset that the branch shares with its source; for a partitioned topic, the highest
+    /// one.
     last_offset: u64,
-    /// Files of older messages that they share.
+    /// Number of segments of older messages that are shared with the source.
     segments: u32,
-    /// Newer messages that they share.
+    /// Number of newer messages, outside those segments, that are shared with the source.
     messages: u64,
 }
 
@@ -105,8 +109,8 @@ impl Operation for Branch {
 impl Output for Branched {
     fn text(&self) -> String {
         format!(
-            "topic {} begins with what {} has up to offset {}; nothing was copied. To read it: danube consume --topic \
-             {} -s NAME --from earliest",
+            "topic {} starts with the messages of {} up to offset {}; nothing was copied. To \
+             read it: danube consume --topic {} -s NAME --from earliest",
             self.topic, self.source, self.last_offset, self.topic
         )
     }

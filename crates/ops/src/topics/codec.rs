@@ -1,4 +1,5 @@
-//! Payloads by a registered schema, for the operations that publish or show messages.
+//! Encodes and decodes payloads with a registered schema, for the operations that publish or show
+//! messages.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -14,14 +15,15 @@ use danube_wire::proto::stream::schemas_client::SchemasClient;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The client port of the broker that serves a topic.
+/// A connection to the client endpoint of the broker that owns a topic.
 pub(super) struct ClientPort {
     pub(super) channel: Channel,
     pub(super) address: String,
 }
 
 impl ClientPort {
-    /// Connects to the owner of the first partition. `doing` begins the message of an error.
+    /// Connects to the owner of the topic's first partition. `context` is the prefix for error
+    /// messages.
     pub(super) async fn of(
         topic: &DescribeTopicResponse,
         session: &Session,
@@ -33,7 +35,8 @@ impl ClientPort {
         let list = list.map_err(|status| channel::error(doing, &status))?;
         let owner = list.brokers.into_iter().find(|broker| Some(&broker.broker_id) == owner);
         let address = owner.as_ref().map(|broker| broker.broker_addr.clone()).unwrap_or_default();
-        // Where one port serves both, the broker that was asked forwards the call.
+        // If one port serves both clients and administration, the connected broker forwards calls
+        // to the owner.
         let channel = match owner.filter(|broker| broker.broker_addr != broker.admin_addr) {
             Some(owner) => session.channel_to(&owner.broker_addr).await?,
             None => session.channel().await?,
@@ -41,7 +44,7 @@ impl ClientPort {
         Ok(ClientPort { channel, address })
     }
 
-    /// Fetches a version of a schema, or its latest.
+    /// Fetches a schema version, or the latest if `version` is `None`, and builds a codec for it.
     pub(super) async fn codec(&self, which: Which, version: Option<u32>) -> Result<Codec, OpError> {
         let doing = match &which {
             Which::SchemaId(id) => format!("schema id {id} cannot be used"),
@@ -60,7 +63,7 @@ impl ClientPort {
     }
 }
 
-/// A registered version of a schema.
+/// Encodes and decodes payloads with one registered schema version.
 pub(super) struct Codec {
     pub(super) id: u64,
     pub(super) version: u32,
@@ -69,7 +72,8 @@ pub(super) struct Codec {
 }
 
 impl Codec {
-    /// Returns the payload for `text`: encoded from JSON by Avro and Protobuf, and otherwise checked.
+    /// Returns the payload for `text`. For Avro and Protobuf, `text` is JSON and is encoded. For
+    /// other schema types it is only validated.
     pub(super) fn encode(&self, text: &str, form: AvroJson) -> Result<Vec<u8>, OpError> {
         let limits = PayloadLimits::default();
         let payload = match self.schema.kind() {
@@ -95,7 +99,7 @@ impl Codec {
     }
 }
 
-/// Returns the form that `--avro-json` names.
+/// Parses the value of `--avro-json`.
 pub(super) fn avro_json(word: Option<&str>) -> Result<AvroJson, OpError> {
     word.map_or(Ok(AvroJson::Natural), |word| word.parse().map_err(OpError::usage))
 }

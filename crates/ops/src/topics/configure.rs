@@ -1,4 +1,4 @@
-//! `topics configure`: durability, retention, limits and labels of one topic.
+//! `topics configure`: changes the durability, retention, limits and labels of a topic.
 
 use crate::args::{Pair, TopicArg, limits, pairs};
 use crate::channel::{self, call};
@@ -12,7 +12,7 @@ use danube_wire::proto::control::ConfigureTopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Set what a topic has beside its intent; what is not given stays
+/// Change a topic's settings, overriding the defaults of its intent; omitted options stay unchanged
 #[derive(Debug, clap::Args)]
 pub struct Configure {
     #[command(flatten)]
@@ -24,39 +24,42 @@ pub struct Configure {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Change {
-    /// What an acknowledged publish survives: nothing, a crash of the broker, or a power loss
+    /// Local sync mode, which decides what an acknowledged publish survives: nothing, a broker
+    /// crash, or a power loss
     #[arg(long, value_name = "MODE", value_parser = words::wal_sync_mode())]
     wal_sync_mode: Option<String>,
-    /// Whether that is this broker's disk, a shared store a moment later as well, or the store first
+    /// Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
+    /// upload shortly after, or in remote storage
     #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
     persistence: Option<String>,
-    /// Age from which on messages may go: 7d, 12h, 30m, 45s, 500ms, or forever
+    /// Delete messages older than this: 7d, 12h, 30m, 45s, 500ms, or forever
     #[arg(long, value_name = "DURATION")]
     retention_time: Option<String>,
-    /// Size above which the oldest messages may go: 10GiB, 500MB, 1048576, or unlimited
+    /// Delete the oldest messages above this size: 10GiB, 500MB, 1048576, or unlimited
     #[arg(long, value_name = "SIZE")]
     retention_bytes: Option<String>,
-    /// Where its dead letters go, instead of where the intent sends them; made when it is not there
+    /// Dead-letter topic to use instead of the intent's default; created if it does not exist
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
-    /// A limit, such as max_publish_rate=500; 0 is no limit
+    /// Limit to set, such as max_publish_rate=500; 0 means unlimited
     #[arg(long, value_name = "NAME=N")]
     limit: Vec<Pair>,
-    /// How its tasks are handed out, such as concurrency_per_key=2, rate_per_key=10/s or priorities=weighted
+    /// Task dispatch setting, such as concurrency_per_key=2, rate_per_key=10/s or
+    /// priorities=weighted
     #[arg(long, value_name = "SETTING=VALUE")]
     queue: Vec<Pair>,
-    /// A label
+    /// Label to set on the topic
     #[arg(long, value_name = "KEY=VALUE")]
     label: Vec<Pair>,
-    /// Leave this setting to the intent, the namespace and the broker again
+    /// Setting to reset, so that it is inherited from the intent, the namespace or the broker again
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
 }
 
-/// What was configured.
+/// The topics whose settings were changed.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Configured {
-    /// The topic, or its partitions.
+    /// The name of the topic, or the names of its partitions.
     configured: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `topics configure-schema`: which subject a topic has, and how it validates.
+//! `topics configure-schema`: sets a topic's schema subject and validation policy.
 
 use super::get_schema_config::{Config, Policy};
 use crate::args::TopicArg;
@@ -10,18 +10,18 @@ use danube_catalog::access::{self, Effect};
 use danube_core::SubjectName;
 use danube_wire::proto::danube_schema::ConfigureTopicSchemaRequest;
 
-/// Set the schema subject of a topic and what becomes of messages that do not fit
+/// Set a topic's schema subject and how messages that do not match it are handled
 #[derive(Debug, clap::Args)]
 pub struct ConfigureSchema {
     #[command(flatten)]
     topic: TopicArg,
-    /// The subject
+    /// Schema subject that the topic's messages must match
     #[arg(long, value_name = "SUBJECT")]
     subject: String,
-    /// What becomes of a message that does not fit
+    /// What to do with a message that does not match the schema
     #[arg(long, value_enum, value_name = "POLICY", default_value = "none")]
     validation_policy: Policy,
-    /// Decode and check payloads, not only the schema ids
+    /// Decode and validate payloads, instead of checking only the schema ID
     #[arg(long)]
     enable_payload_validation: bool,
 }

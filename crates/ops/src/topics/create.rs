@@ -1,4 +1,4 @@
-//! `topics create`: what a topic is for, or how it delivers, and how many partitions.
+//! `topics create`: creates a topic with an intent or a delivery mode, and optional partitions.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -12,38 +12,39 @@ use danube_wire::proto::control::CreateTopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Create a topic, or all partitions of one
+/// Create a topic, with all its partitions if it is partitioned
 #[derive(Debug, clap::Args)]
 pub struct Create {
     #[command(flatten)]
     topic: TopicArg,
-    /// What it is for; everything else follows from that
+    /// What the topic is for; selects the defaults for delivery, durability, retries and retention
     #[arg(long, value_name = "INTENT", value_parser = words::intent())]
     intent: Option<String>,
-    /// Make this many partitions of it; 0 is a topic without
+    /// Number of partitions; 0 creates an unpartitioned topic
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
-    /// How it delivers; an intent says that by itself [default: non_reliable]
+    /// Delivery mode; not needed with --intent, which sets it [default: non_reliable]
     #[arg(long, value_enum, value_name = "STRATEGY")]
     dispatch_strategy: Option<DispatchStrategy>,
-    /// What an acknowledged publish waits for: this broker's disk, a shared store a moment later as well, or the store
+    /// Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
+    /// upload shortly after, or in remote storage
     #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
     persistence: Option<String>,
-    /// The schema subject its messages follow
+    /// Schema subject that the topic's messages must match
     #[arg(long, value_name = "SUBJECT")]
     schema_subject: Option<String>,
-    /// Do nothing, and call that a success, if it is there already, however it is set up
+    /// Succeed without changes if the topic already exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
 }
 
-/// How a topic delivers.
+/// The delivery mode of a topic.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum DispatchStrategy {
-    /// In memory, to whoever listens now
+    /// From memory, to the consumers that are connected now
     #[value(name = "non_reliable", alias = "non-reliable")]
     NonReliable,
-    /// Through the log, at least once
+    /// From the log, at least once
     Reliable,
 }
 
@@ -56,10 +57,11 @@ impl DispatchStrategy {
     }
 }
 
-/// What was made.
+/// The result of creating a topic.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Created {
-    /// The topic or its partitions, then its dead-letter topic; nothing if it was there already.
+    /// The new topic or its partitions, followed by its dead-letter topic. Empty if the topic
+    /// already existed.
     created: Vec<String>,
     #[serde(skip)]
     topic: String,
@@ -97,7 +99,7 @@ impl Operation for Create {
 impl Output for Created {
     fn text(&self) -> String {
         if self.created.is_empty() {
-            return format!("topic {} is there already", self.topic);
+            return format!("topic {} already exists", self.topic);
         }
         let lines = self.created.iter().map(|topic| format!("created topic {topic}"));
         lines.collect::<Vec<_>>().join("\n")

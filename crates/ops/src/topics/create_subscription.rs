@@ -1,4 +1,4 @@
-//! `topics create-subscription`: before its first consumer.
+//! `topics create-subscription`: creates a subscription ahead of its first consumer.
 
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
@@ -12,28 +12,29 @@ use danube_wire::proto::control::CreateSubscriptionRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Create a subscription before its first consumer comes
+/// Create a subscription before its first consumer connects
 #[derive(Debug, clap::Args)]
 pub struct CreateSubscription {
     #[command(flatten)]
     subscription: SubscriptionArg,
-    /// Who receives a message [default: shared]
+    /// Subscription type, which decides how messages are distributed among consumers [default:
+    /// shared]
     #[arg(long = "type", value_name = "TYPE", value_parser = words::subscription_type())]
     r#type: Option<String>,
-    /// The first message it is to see: earliest, latest, offset:N or time:RFC3339 [default: latest; earliest
-    /// for the first one of a task_queue or audit_log]
+    /// Position to start from: earliest, latest, offset:N or time:RFC3339 [default: latest;
+    /// earliest for the first subscription of a task_queue or audit_log]
     #[arg(long, value_name = "POSITION")]
     start: Option<Position>,
-    /// Do nothing, and call that a success, if it is there already, however it is set up
+    /// Succeed without changes if the subscription already exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
 }
 
-/// What was made.
+/// The result of creating a subscription.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Created {
     subscription: String,
-    /// The topic, or its partitions; nothing if it was there already.
+    /// The topic or partitions on which the subscription was created. Empty if it already existed.
     topics: Vec<String>,
 }
 
@@ -66,7 +67,7 @@ impl Operation for CreateSubscription {
 impl Output for Created {
     fn text(&self) -> String {
         if self.topics.is_empty() {
-            return format!("subscription {} is there already", self.subscription);
+            return format!("subscription {} already exists", self.subscription);
         }
         let lines = self.topics.iter();
         let lines = lines

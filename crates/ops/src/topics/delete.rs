@@ -1,4 +1,4 @@
-//! `topics delete`.
+//! `topics delete`: deletes a topic.
 
 use super::description;
 use crate::args::TopicArg;
@@ -20,12 +20,12 @@ pub struct Delete {
     topic: TopicArg,
 }
 
-/// What was deleted.
+/// The topic that was deleted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deleted {
     #[schemars(with = "String")]
     deleted: TopicName,
-    /// The topic with its dead letters, where there are some: they stay.
+    /// The topic's dead-letter topic, if it still holds messages. It is not deleted.
     dead_letters: Option<String>,
 }
 
@@ -40,7 +40,7 @@ impl Operation for Delete {
 
     fn warning(&self) -> Option<String> {
         let topic = self.topic.name().ok()?;
-        Some(format!("topic `{topic}` will be gone, with all its messages and subscriptions"))
+        Some(format!("topic `{topic}` will be deleted, with all its messages and subscriptions"))
     }
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {
@@ -50,7 +50,7 @@ impl Operation for Delete {
         call(topics.delete_topic(session.request(request))).await.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be deleted"), &status)
         })?;
-        // One that is gone as well has nothing to say.
+        // Ignore errors: the dead-letter topic may not exist.
         let left = match topic.dead_letter() {
             Ok(letters) => description(&letters, session).await.ok(),
             Err(_) => None,
@@ -71,7 +71,8 @@ impl Output for Deleted {
     fn notes(&self) -> Vec<String> {
         let note = |letters: &String| {
             format!(
-                "its dead letters are still there, in `{letters}`; delete that too if nobody needs them"
+                "its dead letters are kept in `{letters}`; delete that topic too if they are \
+                 not needed"
             )
         };
         self.dead_letters.iter().map(note).collect()

@@ -1,5 +1,5 @@
-//! `topics describe`: the lines of the product's documentation first, then schema, partitions and
-//! subscriptions.
+//! `topics describe`: shows a topic's settings, schema, partitions and subscriptions. The first
+//! lines of the text follow the upstream Danube project's documentation.
 
 use super::description;
 use crate::args::TopicArg;
@@ -13,7 +13,7 @@ use danube_wire::proto::control;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print what a topic is, and where its subscriptions stand
+/// Show a topic's settings and partitions, and the progress of its subscriptions
 #[derive(Debug, clap::Args)]
 pub struct Describe {
     #[command(flatten)]
@@ -34,7 +34,7 @@ impl Operation for Describe {
     }
 }
 
-/// A topic, or all partitions of one.
+/// The settings and state of a topic, including all its partitions.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Topic {
     topic: String,
@@ -42,7 +42,8 @@ pub struct Topic {
     delivery: String,
     intent: Option<Intent>,
     wal_sync_mode: String,
-    /// What an acknowledged publish waits for: `none`, `wal`, `wal_shipped` or `tier`.
+    /// Persistence level that a publish reaches before it is acknowledged: `none`, `wal`,
+    /// `wal_shipped` or `tier`.
     persistence: String,
     schema_subject: Option<String>,
     schema_id: Option<u64>,
@@ -51,17 +52,18 @@ pub struct Topic {
     compatibility_mode: Option<String>,
     validation_policy: Option<String>,
     payload_validation: bool,
-    /// The pattern of the template that made it.
+    /// The pattern of the template that the topic was created from.
     template: Option<String>,
-    /// What it shares with the topic that it is a branch of.
+    /// For a branch, its source topic and the messages that they share.
     branch_of: Option<String>,
-    /// What becomes of messages while nobody is subscribed; absent with a subscription.
+    /// What happens to published messages while the topic has no subscription; absent if it has
+    /// one.
     unheard: Option<String>,
     partitions: Vec<Partition>,
     subscriptions: Vec<Subscription>,
 }
 
-/// As it is stored, with a summary for people.
+/// The topic's intent and the settings that were stored with it.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Intent {
     #[serde(skip)]
@@ -83,7 +85,8 @@ struct Partition {
     topic_id: u32,
     broker_id: String,
     start_offset: u64,
-    /// Offsets that no message has, as a failover or a power loss left them out: the first, and one past the last.
+    /// Offset ranges that hold no messages because of a failover or power loss, each as the first
+    /// offset and one past the last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     gaps: Vec<[u64; 2]>,
     next_offset: u64,
@@ -103,9 +106,9 @@ struct Subscription {
     dropped: u64,
     max_unacked_messages: u32,
     why: String,
-    /// The reason as a word, such as `key_blocked`.
+    /// Machine-readable reason why delivery is stalled, such as `key_blocked`.
     why_code: String,
-    /// Messages that failed and are not finished, those that block first; the first 20.
+    /// Up to 20 messages that have failed and are still unacknowledged, blocking ones first.
     failing: Vec<Failing>,
     failure_policy: Option<FailurePolicy>,
     consumers: Vec<Consumer>,
@@ -115,15 +118,15 @@ struct Subscription {
 struct Failing {
     offset: u64,
     key: Option<String>,
-    /// Deliveries made.
+    /// Number of delivery attempts so far.
     attempts: u32,
-    /// Why the last one failed.
+    /// Why the last delivery attempt failed.
     reason: String,
-    /// It holds its key, or the subscription, until somebody settles it.
+    /// Whether the message blocks its key, or the whole subscription, until it is settled.
     blocked: bool,
-    /// In milliseconds since 1970.
+    /// When the message started to block, in milliseconds since the Unix epoch.
     blocked_since: Option<u64>,
-    /// When its next delivery is due, in milliseconds since 1970.
+    /// When the next delivery attempt is due, in milliseconds since the Unix epoch.
     due_at: Option<u64>,
 }
 
@@ -145,7 +148,8 @@ struct Consumer {
     connected: bool,
     in_flight: u64,
     key_filters: Vec<String>,
-    /// Of the topics that it receives from; absent: it named this one.
+    /// The topic pattern that the consumer subscribed to; absent if it subscribed to this topic by
+    /// name.
     pattern: Option<String>,
 }
 
@@ -368,14 +372,15 @@ fn subscriptions(subscriptions: &[Subscription]) -> Table {
     table
 }
 
-/// What must not stay silent: messages nobody got, and a subscription that does not move.
+/// Returns notes on a subscription: skipped or dropped messages, why it is stalled, and its pattern
+/// consumers.
 fn remarks(subscription: &Subscription) -> Vec<String> {
     let mut remarks = Vec::new();
     let mut say = |remark: String| {
         remarks.push(format!("  {} on {}: {remark}", subscription.name, subscription.topic));
     };
     if subscription.unmatched > 0 {
-        say(format!("{} skipped, no key filter takes their key", subscription.unmatched));
+        say(format!("{} skipped, no key filter matches their key", subscription.unmatched));
     }
     if subscription.dropped > 0 {
         say(format!("{} dropped, a consumer was too slow", subscription.dropped));
@@ -385,7 +390,7 @@ fn remarks(subscription: &Subscription) -> Vec<String> {
     }
     for consumer in subscription.consumers.iter().filter(|consumer| consumer.connected) {
         if let Some(pattern) = &consumer.pattern {
-            say(format!("consumer {} works for all of {pattern}", consumer.name));
+            say(format!("consumer {} is subscribed to the pattern {pattern}", consumer.name));
         }
     }
     remarks

@@ -1,4 +1,4 @@
-//! `topics discard`: a dead letter that nobody needs to look at any more.
+//! `topics discard`: discards a dead letter so that it is not replayed.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -11,23 +11,23 @@ use danube_wire::proto::control::ReplayDeadLettersRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Discard one dead letter
+/// Discard one dead letter, so that it is not replayed
 #[derive(Debug, clap::Args)]
 pub struct Discard {
     #[command(flatten)]
     topic: TopicArg,
-    /// Its offset in the dead-letter topic
+    /// Offset of the message in the dead-letter topic
     #[arg(long, value_name = "N")]
     offset: u64,
 }
 
-/// What was discarded.
+/// The dead letter that was discarded.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Discarded {
     #[schemars(with = "String")]
     topic: TopicName,
     offset: u64,
-    /// Why it had failed.
+    /// Why the message was dead-lettered.
     reason: Option<String>,
 }
 
@@ -43,7 +43,7 @@ impl Operation for Discard {
     fn warning(&self) -> Option<String> {
         let topic = self.topic.name().ok()?;
         Some(format!(
-            "dead letter {} of `{topic}` will be gone, and no replay brings it back",
+            "dead letter {} of `{topic}` will be discarded and cannot be replayed afterwards",
             self.offset
         ))
     }

@@ -1,4 +1,4 @@
-//! `topics explain`: every effective setting, where it comes from, and what follows.
+//! `topics explain`: shows every effective setting, its origin and the resulting guarantees.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -12,47 +12,49 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Print every setting that holds for a topic and its subscriptions, and where each comes from
+/// Show every effective setting of a topic and its subscriptions, and where each is set
 #[derive(Debug, clap::Args)]
 pub struct Explain {
     #[command(flatten)]
     topic: TopicArg,
 }
 
-/// What holds for a topic.
+/// The effective settings and durability guarantees of a topic.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Explanation {
     topic: String,
-    /// How many partitions are set up like that; 0 for a plain topic.
+    /// Number of partitions, which all have these settings; 0 if the topic is not partitioned.
     partitions: u32,
-    /// What an acknowledged publish survives.
+    /// The failures that an acknowledged publish survives.
     publish: String,
-    /// What an answered ack survives.
+    /// The failures that a consumer's ack survives once the broker has confirmed it.
     ack: String,
-    /// What becomes of messages while nobody is subscribed; absent with a subscription.
+    /// What happens to published messages while the topic has no subscription; absent if it has
+    /// one.
     unheard: Option<String>,
     settings: Vec<Setting>,
     subscriptions: BTreeMap<String, Explained>,
 }
 
-/// What holds for a subscription.
+/// The effective settings of a subscription.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Explained {
-    /// Whether it does not exist yet, and its policy waits for it.
+    /// True if the subscription does not exist yet and its policy was set in advance.
     is_awaited: bool,
-    /// What becomes of a message that fails.
+    /// What happens to a message whose delivery fails.
     failures: Option<String>,
     settings: Vec<Setting>,
 }
 
-/// One setting.
+/// The effective value of one setting, and where it is set.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Setting {
     pub(crate) name: String,
     pub(crate) value: String,
-    /// What the value counts; empty for words.
+    /// The unit of a numeric value; empty for other values.
     pub(crate) unit: String,
-    /// `broker default`, `namespace policy`, `intent`, `template` or `override`.
+    /// Where the value is set: `broker default`, `namespace policy`, `intent`, `template` or
+    /// `override`.
     pub(crate) origin: String,
 }
 
@@ -104,12 +106,12 @@ impl Operation for Explain {
     }
 }
 
-/// Settings as a table.
+/// Renders settings as a table of name, value and origin.
 pub(crate) fn table(settings: &[Setting]) -> String {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
     for Setting { name, value, unit, origin } in settings {
         let is_number = value.bytes().all(|byte| byte.is_ascii_digit());
-        // The name of a time ends in its unit already.
+        // The names of duration settings already end in `_ms`.
         let shown = match is_number && !unit.is_empty() && unit != "ms" {
             true => format!("{value} {unit}"),
             false => value.clone(),

@@ -1,4 +1,4 @@
-//! A failure policy as it is read and shown.
+//! Fetches and renders a subscription's failure policy, for the get and set operations.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A policy and whose it is.
+/// The retry and dead-letter policy of a subscription.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Policy {
     #[schemars(with = "String")]
@@ -26,9 +26,10 @@ pub struct Policy {
     #[schemars(with = "Option<String>")]
     dead_letter_topic: Option<TopicName>,
     poison_policy: &'static str,
-    /// Whether the subscription is there; else the policy waits for it.
+    /// Whether the subscription exists. If not, the policy applies once it is created.
     is_there: bool,
-    /// By field: `fallback`, `intent` or `override`; empty where nobody asked.
+    /// The origin of each field: `fallback`, `intent` or `override`. Omitted in the result of
+    /// setting a policy.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     source: BTreeMap<String, String>,
 }
@@ -63,7 +64,8 @@ impl Policy {
         Policy { source, ..self }
     }
 
-    /// For example `intent (poison_policy), fallback (ack_timeout_ms)`.
+    /// Lists the fields grouped by origin, such as `intent (poison_policy), fallback
+    /// (ack_timeout_ms)`.
     fn sources(&self) -> String {
         let mut fields: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (field, source) in &self.source {
@@ -107,25 +109,28 @@ impl Output for Policy {
     fn notes(&self) -> Vec<String> {
         let Policy { topic, subscription, is_there, .. } = self;
         let note = format!(
-            "topic `{topic}` has no subscription `{subscription}` yet, and the policy waits for it; \
-             `danube ctl topics subscriptions {topic}` shows what it has"
+            "topic `{topic}` has no subscription `{subscription}` yet; the policy applies \
+             once it is created; `danube ctl topics subscriptions {topic}` lists the existing \
+             ones"
         );
         if *is_there { Vec::new() } else { vec![note] }
     }
 }
 
-/// What the broker says of a policy.
+/// The broker's response about a subscription's failure policy.
 pub(super) struct Explained {
-    /// What holds, or waits for its subscription.
+    /// The effective policy, or the one that was set in advance for a subscription that does not
+    /// exist yet.
     pub(super) policy: Option<FailurePolicy>,
-    /// What holds unless somebody sets something else; `None` where nothing can fail.
+    /// The policy that applies without an override; `None` if the topic does not track delivery
+    /// failures.
     pub(super) inherited: Option<FailurePolicy>,
     pub(super) sources: Vec<control::FieldSource>,
-    /// Whether the subscription is there.
+    /// Whether the subscription exists.
     pub(super) is_there: bool,
 }
 
-/// The policy that holds now; `doing` is what cannot be done if the broker refuses.
+/// Fetches a subscription's current failure policy. `context` is the prefix for error messages.
 pub(super) async fn explain(
     topic: &TopicName,
     subscription: &SubscriptionName,

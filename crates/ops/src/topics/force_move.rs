@@ -1,4 +1,4 @@
-//! `topics force-move`.
+//! `topics force-move`: reassigns the topics of a dead broker, accepting data loss.
 
 use crate::args::topic_name;
 use crate::channel::{self, call};
@@ -10,27 +10,29 @@ use danube_wire::proto::control::ForceMoveRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Have topics of a broker that is away go on elsewhere, without the messages that only its disk has
+/// Move topics from a dead broker to other brokers, giving up the messages that exist only on its
+/// disk
 #[derive(Debug, clap::Args)]
 pub struct ForceMove {
-    /// The topic, which takes its partitions and dead letters along
+    /// Topic to move, together with its partitions and its dead-letter topic
     #[arg(value_name = "TOPIC", required_unless_present = "broker_id")]
     topic: Option<String>,
-    /// All topics of this broker instead
+    /// Move all topics of this broker instead
     #[arg(long, value_name = "ID", conflicts_with = "topic")]
     broker_id: Option<u64>,
-    /// Accept that those messages are missing until that disk is back, and for good if it never is
+    /// Accept that messages stored only on the dead broker's disk are missing until the disk
+    /// returns, and permanently if it does not
     #[arg(long)]
     accept_loss: bool,
 }
 
-/// What was done.
+/// The result of forcing topics off a dead broker.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Forced {
-    /// The broker that is away.
+    /// The dead broker that owned the topics.
     broker_id: u64,
     topics: u32,
-    /// Its topics that are still on their way.
+    /// Number of the dead broker's topics that are still moving.
     pending: u64,
 }
 
@@ -50,9 +52,9 @@ impl Operation for ForceMove {
     async fn run(self, session: &Session) -> Result<Forced, OpError> {
         if !self.accept_loss {
             return Err(OpError::usage(
-                "nothing was moved: acknowledged messages may be lost by that",
+                "nothing was moved: a forced move may lose acknowledged messages",
             )
-            .help("bring the broker back if you can; else say --accept-loss"));
+            .help("bring the broker back if you can; otherwise pass --accept-loss"));
         }
         let topic = self.topic.as_deref().map(topic_name).transpose()?.map(|it| it.to_string());
         let request = session.request(ForceMoveRequest { topic, broker_id: self.broker_id });
@@ -64,11 +66,11 @@ impl Operation for ForceMove {
 
 impl Output for Forced {
     fn text(&self) -> String {
-        let moved = format!("{} topics go on without broker {}", self.topics, self.broker_id);
+        let moved = format!("{} topics continue without broker {}", self.topics, self.broker_id);
         match self.pending {
             0 => moved,
             pending => {
-                format!("{moved}; {pending} are still on their way: danube ctl brokers moves")
+                format!("{moved}; {pending} are still moving: danube ctl brokers moves")
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `topics get-dispatch-config`.
+//! `topics get-dispatch-config`: shows a subscription's in-flight limit.
 
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
@@ -11,14 +11,14 @@ use danube_wire::proto::danube_admin::GetSubscriptionDispatchConfigRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print how many messages of a subscription may be delivered and not acknowledged
+/// Show the maximum number of delivered but unacknowledged messages for a subscription
 #[derive(Debug, clap::Args)]
 pub struct GetDispatchConfig {
     #[command(flatten)]
     subscription: SubscriptionArg,
 }
 
-/// What holds now.
+/// The effective limit on a subscription's unacknowledged messages.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct DispatchConfig {
     #[schemars(with = "String")]
@@ -47,9 +47,9 @@ impl Operation for GetDispatchConfig {
         let doing = format!("dispatch config of `{subscription}` on `{topic}` cannot be read");
         let answer = call(topics.get_subscription_dispatch_config(request)).await;
         let answer = answer.map_err(|status| channel::error(&doing, &status))?;
-        let config = answer
-            .dispatch_config
-            .ok_or_else(|| OpError::refused(format!("{doing}: the broker's answer holds none")))?;
+        let config = answer.dispatch_config.ok_or_else(|| {
+            OpError::refused(format!("{doing}: the broker's response does not contain one"))
+        })?;
         let max_unacked_messages = config.max_unacked_messages;
         Ok(DispatchConfig { topic, subscription, max_unacked_messages })
     }

@@ -1,4 +1,4 @@
-//! `topics get-failure-policy`.
+//! `topics get-failure-policy`: shows a subscription's failure policy.
 
 use super::failure_policy::{Policy, explain};
 use crate::args::SubscriptionArg;
@@ -10,14 +10,14 @@ use danube_core::{SubscriptionName, TopicName};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print what a subscription does with failures
+/// Show a subscription's failure policy: ack timeout, retries, backoff and dead-lettering
 #[derive(Debug, clap::Args)]
 pub struct GetFailurePolicy {
     #[command(flatten)]
     subscription: SubscriptionArg,
 }
 
-/// The policy; none where nothing can fail.
+/// A subscription's failure policy; null if the topic does not track delivery failures.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Found {
@@ -43,7 +43,7 @@ impl Operation for GetFailurePolicy {
             return Err(OpError::refused(format!(
                 "topic `{topic}` has no subscription `{subscription}` and no policy was set for one"
             ))
-            .help(format!("see what it has: danube ctl topics subscriptions {topic}")));
+            .help(format!("list its subscriptions: danube ctl topics subscriptions {topic}")));
         }
         let of = |policy| Policy::of(&topic, &subscription, policy, found.is_there);
         let policy = found.policy.map(of);

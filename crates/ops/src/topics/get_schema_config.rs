@@ -1,4 +1,5 @@
-//! `topics get-schema-config`, and what the verbs around it share.
+//! `topics get-schema-config`, and the types that it shares with the operations that change a
+//! topic's schema settings.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -11,27 +12,27 @@ use danube_wire::proto::danube_schema::GetTopicSchemaConfigRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the schema subject of a topic and how it validates
+/// Show a topic's schema subject and validation policy
 #[derive(Debug, clap::Args)]
 pub struct GetSchemaConfig {
     #[command(flatten)]
     topic: TopicArg,
 }
 
-/// What becomes of a message that does not fit.
+/// How a topic handles a message that does not match its schema.
 #[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
 pub(super) enum Policy {
-    /// It is taken, and nothing is looked at
+    /// Accept the message without validation
     #[default]
     None,
-    /// It is taken, counted, and told in the broker's log
+    /// Accept the message, count it and log a warning
     Warn,
-    /// It is refused
+    /// Reject the message
     Enforce,
 }
 
 impl Policy {
-    /// As the wire has it.
+    /// Returns the policy's name in the gRPC API.
     pub(super) fn word(self) -> &'static str {
         match self {
             Policy::None => "none",
@@ -41,12 +42,12 @@ impl Policy {
     }
 }
 
-/// Subject and validation of a topic.
+/// A topic's schema subject and validation settings.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Config {
     topic: String,
     schema_subject: String,
-    /// 0 when nobody has registered the subject.
+    /// The subject's schema ID; 0 if the subject is not registered.
     schema_id: u64,
     validation_policy: String,
     enable_payload_validation: bool,
@@ -66,7 +67,7 @@ impl Operation for GetSchemaConfig {
     }
 }
 
-/// What holds now.
+/// Fetches a topic's current schema settings.
 pub(super) async fn current(topic: &TopicName, session: &Session) -> Result<Config, OpError> {
     let mut schemas = session.schemas().await?;
     let request = GetTopicSchemaConfigRequest { topic_name: topic.to_string() };

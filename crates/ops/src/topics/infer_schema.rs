@@ -1,4 +1,4 @@
-//! `topics infer-schema`: a first schema for messages that have none.
+//! `topics infer-schema`: derives a JSON Schema from a sample of messages.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -13,24 +13,26 @@ use serde_json::Value;
 
 const SAMPLE_SIZE_DEFAULT: u32 = 100;
 
-/// Print the JSON Schema that the latest messages of a topic have in common
+/// Infer a JSON Schema from the latest messages of a topic
 #[derive(Debug, clap::Args)]
 pub struct InferSchema {
     #[command(flatten)]
     topic: TopicArg,
-    /// How many messages to look at
+    /// Number of messages to sample
     #[arg(long, value_name = "COUNT", default_value_t = SAMPLE_SIZE_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=500))]
     sample_size: u32,
 }
 
-/// A schema, and what it was made of.
+/// A JSON Schema inferred from a sample of messages.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Inferred {
     topic: String,
-    /// Draft 7. Fields that every object had are required.
+    /// The schema, in JSON Schema draft 7. Fields that were present in every sampled object are
+    /// required.
     json_schema: Value,
-    /// Messages that were looked at, and how many of them are JSON.
+    /// Number of messages that were sampled.
     sampled_count: u32,
+    /// Number of sampled messages that were valid JSON.
     valid_json_count: u32,
 }
 
@@ -57,7 +59,7 @@ impl Operation for InferSchema {
                 "no schema of topic `{topic}` can be inferred: none of its latest {sampled} messages \
                  is JSON"
             ))
-            .help(format!("look at them: danube ctl topics peek {topic}")));
+            .help(format!("inspect the messages: danube ctl topics peek {topic}")));
         }
         Ok(Inferred {
             topic: topic.to_string(),
@@ -73,14 +75,14 @@ impl Output for Inferred {
         true
     }
 
-    /// The schema alone, so that it can go into a file and be registered.
+    /// Returns only the schema, so that the output can be saved to a file and registered.
     fn text(&self) -> String {
         format!("{:#}", self.json_schema)
     }
 
     fn notes(&self) -> Vec<String> {
         vec![format!(
-            "made of {} messages; {} more were no JSON",
+            "inferred from {} messages; {} more were not JSON",
             self.valid_json_count,
             self.sampled_count.saturating_sub(self.valid_json_count)
         )]
@@ -100,6 +102,6 @@ mod tests {
             valid_json_count: 3,
         };
         assert_eq!(inferred.text(), "{\n  \"type\": \"object\"\n}");
-        assert_eq!(inferred.notes(), ["made of 3 messages; 2 more were no JSON"]);
+        assert_eq!(inferred.notes(), ["inferred from 3 messages; 2 more were not JSON"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `topics list`.
+//! `topics list`: lists topics with their backlog and publish rate.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -11,18 +11,18 @@ use danube_wire::proto::control::ListTopicsRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the topics of all namespaces, or of one
+/// List the topics of all namespaces, or of one
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only the topics of this namespace
+    /// Show only the topics in this namespace
     #[arg(long, value_name = "NAMESPACE")]
     namespace: Option<String>,
-    /// Only the topics that this broker serves
+    /// Show only the topics that this broker owns
     #[arg(long, value_name = "ID", conflicts_with = "namespace")]
     broker: Option<u64>,
 }
 
-/// All topics and topic partitions, by name.
+/// Topics and topic partitions, sorted by name.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Topics(Vec<Topic>);
@@ -33,9 +33,9 @@ struct Topic {
     broker_id: String,
     delivery: String,
     intent: Option<String>,
-    /// Unfinished messages, over all subscriptions.
+    /// Unacknowledged messages, summed over all subscriptions.
     backlog: u64,
-    /// With an open stream.
+    /// Number of connected consumers.
     consumers: u64,
     /// Messages published per second.
     in_per_s: f64,

@@ -67,7 +67,7 @@ use crate::session::Session;
 use danube_core::TopicName;
 use danube_wire::proto::control::{DescribeTopicRequest, DescribeTopicResponse};
 
-/// Everything the broker tells of a topic.
+/// Fetches a topic's full description from the broker.
 async fn description(
     topic: &TopicName,
     session: &Session,

@@ -1,4 +1,4 @@
-//! `topics peek`: messages where they lie, without a trace.
+//! `topics peek`: reads messages without consuming them.
 
 use super::codec::{ClientPort, avro_json};
 use crate::args::TopicArg;
@@ -19,33 +19,33 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Characters of a payload and of all attributes that the table shows.
+/// Maximum number of characters shown in the payload and attributes columns.
 const CELL_LEN_MAX: usize = 80;
 const COUNT_DEFAULT: u32 = 10;
 
-/// Print messages of a topic without receiving them; nothing is left behind
+/// Print messages of a topic without consuming them; no subscription is created or changed
 #[derive(Debug, clap::Args)]
 pub struct Peek {
     #[command(flatten)]
     topic: TopicArg,
-    /// Where to begin: earliest, latest, offset:N or time:RFC3339 [default: earliest]
+    /// Position to start from: earliest, latest, offset:N or time:RFC3339 [default: earliest]
     #[arg(long, value_name = "POSITION")]
     from: Option<Position>,
-    /// Begin at this offset, as --from offset:N does
+    /// Start at this offset; the same as --from offset:N
     #[arg(long, value_name = "N", conflicts_with = "from")]
     start_offset: Option<u64>,
-    /// Begin at the first message that this subscription has not finished
+    /// Start at this subscription's first unacknowledged message
     #[arg(short, long, value_name = "NAME", conflicts_with_all = ["from", "start_offset"])]
     subscription: Option<String>,
-    /// How many messages at most, over all partitions
+    /// Maximum number of messages, over all partitions
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = COUNT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     count: u32,
-    /// The JSON form of Avro values [default: natural]
+    /// JSON representation of Avro values [default: natural]
     #[arg(long, value_name = "FORM", value_parser = words::avro_json())]
     avro_json: Option<String>,
 }
 
-/// Messages in the order of each partition, partitions merged by publish time.
+/// Messages in offset order within each partition, with partitions merged by publish time.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Messages {
@@ -59,20 +59,21 @@ struct Message {
     topic: String,
     offset: u64,
     routing_key: Option<String>,
-    /// The same as `routing_key`, under its earlier name.
+    /// A copy of `routing_key`, under its name from an earlier release.
     key: Option<String>,
     attributes: BTreeMap<String, String>,
-    /// By the producer's clock, in milliseconds since 1970.
+    /// Publish time by the producer's clock, in milliseconds since the Unix epoch.
     publish_time: u64,
     producer_name: String,
-    /// The same as `producer_name`, under its earlier name.
+    /// A copy of `producer_name`, under its name from an earlier release.
     producer: String,
     schema_id: Option<u64>,
     schema_version: Option<u32>,
-    /// Bytes of the payload.
+    /// Size of the payload in bytes.
     size: usize,
     payload: Value,
-    /// `text`, or `base64` where the payload is not UTF-8; the type of the schema that decoded it.
+    /// How the payload is represented: `text`, `base64` if it is not UTF-8, or the type of the
+    /// schema that decoded it.
     encoding: String,
 }
 
@@ -108,7 +109,8 @@ impl Operation for Peek {
     }
 }
 
-/// Replaces the natural form, in which the broker has decoded Avro payloads, with `form`.
+/// Decodes Avro payloads again on the client in the JSON representation `form`. The broker only
+/// decodes to the `natural` one.
 async fn decode_again(
     messages: &mut [PeekedMessage],
     form: AvroJson,
@@ -194,7 +196,7 @@ impl Output for Messages {
     fn notes(&self) -> Vec<String> {
         match (self.cut, self.messages.last()) {
             (true, Some(last)) => vec![format!(
-                "there is more, but the answer was full; go on with --from offset:{}",
+                "the response reached its size limit; continue with --from offset:{}",
                 last.offset.saturating_add(1)
             )],
             _ => Vec::new(),
@@ -202,7 +204,7 @@ impl Output for Messages {
     }
 }
 
-/// On one line, and cut where it is too long for a table.
+/// Escapes text to one line and truncates it for a table cell.
 fn short(text: &str) -> String {
     let line = one_line(text);
     match line.char_indices().nth(CELL_LEN_MAX) {
@@ -253,7 +255,7 @@ mod tests {
         .assert_eq(&messages.text());
         assert_eq!(
             messages.notes(),
-            ["there is more, but the answer was full; go on with --from offset:10"]
+            ["the response reached its size limit; continue with --from offset:10"]
         );
         let document = serde_json::to_value(&messages).expect("plain data");
         assert_eq!(document[1]["payload"], "/wA=");

@@ -1,6 +1,7 @@
-//! `topics publish`: one message, from wherever the operators' tool is.
+//! `topics publish`: publishes one message.
 //!
-//! The admin port says where clients connect; one producer attaches there, sends, and is gone.
+//! It looks up the owner's client address through the admin endpoint, creates a producer there and
+//! sends the message.
 
 use super::codec::{ClientPort, avro_json};
 use crate::args::{Pair, TopicArg, pairs};
@@ -20,46 +21,46 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The name of the producer.
+/// Producer name that `topics publish` uses.
 const PRODUCER: &str = "danube-ctl";
 
-/// Publish one message to a topic that exists
+/// Publish one message to an existing topic
 #[derive(Debug, clap::Args)]
 pub struct Publish {
     #[command(flatten)]
     topic: TopicArg,
-    /// The payload, as text; JSON where an Avro or Protobuf schema encodes it
+    /// Message payload, as text; give JSON if an Avro or Protobuf schema encodes it
     #[arg(short, long, value_name = "TEXT")]
     message: String,
-    /// The routing key, which also says which partition it goes to
+    /// Routing key, which also selects the partition
     #[arg(short, long, value_name = "KEY")]
     key: Option<String>,
-    /// An attribute
+    /// Message attribute; repeatable
     #[arg(short, long, value_name = "KEY=VALUE")]
     attribute: Vec<Pair>,
-    /// Deliver it no sooner than this from now: 500ms, 30s, 12h
+    /// Delay delivery by at least this long, such as 500ms, 30s or 12h
     #[arg(long, value_name = "DURATION")]
     delay: Option<String>,
-    /// The schema subject that encodes or checks the message [default: the topic's, if its validation
-    /// policy is `enforce`]
+    /// Schema subject used to encode or validate the message [default: the topic's subject, if its
+    /// validation policy is `enforce`]
     #[arg(long, value_name = "SUBJECT")]
     schema_subject: Option<String>,
-    /// The version of that subject [default: the latest]
+    /// Version of --schema-subject to use [default: the latest]
     #[arg(long, value_name = "N", requires = "schema_subject")]
     schema_version: Option<u32>,
-    /// The JSON form of Avro values [default: natural]
+    /// JSON representation of Avro values [default: natural]
     #[arg(long, value_name = "FORM", value_parser = words::avro_json())]
     avro_json: Option<String>,
 }
 
-/// What was published.
+/// The result of publishing a message.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Published {
-    /// The topic or partition that has it.
+    /// The topic or partition that received the message.
     topic: String,
-    /// Bytes of the payload.
+    /// Size of the payload in bytes.
     bytes: u64,
-    /// What it survives from now on.
+    /// The failures that the published message survives.
     survives: String,
 }
 
@@ -82,7 +83,7 @@ impl Operation for Publish {
             described.partitions.iter().map(|known| known.name.clone()).collect();
         let partition = choose(&topic, &names, self.key.as_deref())?;
         let port = ClientPort::of(&described, session, &doing).await?;
-        // A topic that enforces its schema refuses every message that names none.
+        // A topic that enforces its schema rejects messages without a schema ID.
         let enforces = described.validation_policy.as_deref() == Some("enforce");
         let codec = match self.schema_subject.or(described.schema_subject.filter(|_| enforces)) {
             Some(subject) => {
@@ -137,14 +138,14 @@ impl Operation for Publish {
     }
 }
 
-/// The partition for a key; without one, the first.
+/// Picks the partition by hashing `key`, or the first partition if there is no key.
 fn choose(topic: &TopicName, names: &[String], key: Option<&str>) -> Result<TopicName, OpError> {
     let hash = key.map_or(0, |key| {
         danube_core::ids::fnv1a_64(danube_core::ids::FNV_OFFSET_BASIS, key.as_bytes())
     });
     let index = usize::try_from(hash % names.len().max(1) as u64).unwrap_or(0);
     let name = names.get(index).ok_or_else(|| {
-        OpError::refused(format!("topic `{topic}` has no partition that could take a message"))
+        OpError::refused(format!("topic `{topic}` has no partition to publish to"))
     })?;
     Ok(TopicName::parse(name)?)
 }

@@ -1,4 +1,4 @@
-//! `topics purge`: its messages go, the topic stays.
+//! `topics purge`: deletes messages and keeps the topic.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -11,20 +11,20 @@ use danube_wire::proto::control::PurgeTopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Remove the messages of a topic, all or up to a place
+/// Delete all messages of a topic, or those before a position; the topic is kept
 #[derive(Debug, clap::Args)]
 pub struct Purge {
     #[command(flatten)]
     topic: TopicArg,
-    /// The first message that is to stay: latest for none, offset:N or time:RFC3339 [default: latest]
+    /// First message to keep: offset:N, time:RFC3339, or latest to keep none [default: latest]
     #[arg(long, value_name = "POSITION")]
     up_to: Option<Position>,
-    /// Print what would be removed and remove nothing
+    /// Show what would be deleted, without deleting it
     #[arg(long)]
     dry_run: bool,
 }
 
-/// What became of each partition.
+/// The result of a purge for each partition.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Purged {
     dry_run: bool,
@@ -34,11 +34,11 @@ pub struct Purged {
 #[derive(Debug, Serialize, JsonSchema)]
 struct Partition {
     topic: String,
-    /// First offset that could be read before.
+    /// The first readable offset before the purge.
     old_start: u64,
-    /// First offset that can be read now, or would be.
+    /// The first readable offset after the purge, or what it would be in a dry run.
     new_start: u64,
-    /// Why nothing was removed.
+    /// Why the partition was not purged.
     error: Option<String>,
 }
 
@@ -55,9 +55,11 @@ impl Operation for Purge {
         let topic = self.topic.name().ok().filter(|_| !self.dry_run)?;
         Some(match self.up_to {
             None | Some(Position::Latest) => {
-                format!("all messages of topic `{topic}` will be gone")
+                format!("all messages of topic `{topic}` will be deleted")
             }
-            Some(place) => format!("the messages of topic `{topic}` before {place} will be gone"),
+            Some(place) => {
+                format!("the messages of topic `{topic}` before {place} will be deleted")
+            }
         })
     }
 

@@ -1,10 +1,9 @@
-//! `topics replay-dlq`: dead letters are published again, batch by batch.
+//! `topics replay-dlq`: republishes dead letters in batches. The user names either the source topic
+//! or its dead-letter topic.
 //!
-//! They are named by the topic where they failed, or by the one that keeps them.
-//!
-//! The broker publishes and remembers; this drives it. Cut short, it can be run again and goes on
-//! where it was. It stops at the end that the dead letters had when it began, so it never chases
-//! what fails once more.
+//! The broker republishes and records progress; this operation only drives the batches, so an
+//! interrupted replay resumes when it is run again. A replay stops at the offset where the
+//! dead-letter topic ended when it began, so messages that fail again are not replayed in a loop.
 
 use crate::args::{Pair, TopicArg, pairs, topic_name};
 use crate::channel::{self, call};
@@ -24,88 +23,90 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// Dead letters of one request.
+/// Maximum number of dead letters per request.
 const BATCH_LEN: u32 = 50;
-/// Requests per second, at least, where a rate is given: the smaller the batch, the steadier.
+/// Target number of requests per second with `--rate`. Smaller batches give a steadier rate.
 const STEPS_PER_SECOND: u32 = 10;
-/// How often in a row one batch is tried again, and how long after each failure; together longer
-/// than a broker's restart.
+/// Maximum consecutive retries of one batch. With `RETRY_BACKOFF`, the total is longer than a
+/// broker restart.
 const RETRIES_MAX: u32 = 30;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Publish dead letters of a topic again, to where they came from; run again, it goes on where it was
+/// Republish a topic's dead letters to the topic where they failed; an interrupted replay resumes
+/// when it is run again
 #[derive(Debug, clap::Args)]
 pub struct ReplayDlq {
     #[command(flatten)]
     topic: TopicArg,
-    /// The topic that keeps them, if not the one to which they go by themselves
+    /// Dead-letter topic to read, if it is not the topic's default one
     #[arg(long, value_name = "TOPIC")]
     dlq_topic: Option<String>,
-    /// Publish them to this topic instead
+    /// Publish to this topic instead of the original one
     #[arg(long, value_name = "TOPIC")]
     to: Option<String>,
-    /// Only those that failed in this subscription
+    /// Replay only messages that failed in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
-    /// Only those with this attribute, as KEY=VALUE; given more than once, all must hold
+    /// Replay only messages with this attribute, as KEY=VALUE; if repeated, all must match
     #[arg(long, value_name = "KEY=VALUE")]
     filter: Vec<Pair>,
-    /// Publish this many at most
+    /// Maximum number of messages to replay
     #[arg(long, visible_alias = "max-messages", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Publish this many a second at most
+    /// Maximum number of messages to replay per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Leave out the dead letters before this offset
+    /// Skip the dead letters before this offset
     #[arg(long, value_name = "N")]
     start_offset: Option<u64>,
-    /// Also those that were replayed before
+    /// Include dead letters that were already replayed
     #[arg(long)]
     again: bool,
-    /// Print what would be published and publish nothing
+    /// Show what would be replayed, without publishing anything
     #[arg(long)]
     dry_run: bool,
-    /// Only the dead letter at this offset, also when it was replayed before
+    /// Replay only the dead letter at this offset, even if it was already replayed
     #[arg(long, value_name = "N", conflicts_with_all = ["limit", "rate", "again", "start_offset"])]
     offset: Option<u64>,
-    /// Publish it with this payload instead of its own: the message, mended
+    /// Replace the payload of the dead letter selected with --offset
     #[arg(long, value_name = "TEXT", requires = "offset")]
     payload: Option<String>,
 }
 
-/// What was done.
+/// The result of replaying dead letters.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Replay {
     topic: String,
     dry_run: bool,
-    /// Published again; in a dry run, would be.
+    /// Number of dead letters that were republished, or would be in a dry run.
     replayed: u64,
-    /// Could not be; they stay for the next replay.
+    /// Number of dead letters that could not be republished; they remain for the next replay.
     failed: u64,
-    /// Passed over because they were replayed before.
+    /// Number of dead letters skipped because they were already replayed.
     replayed_before: u64,
-    /// Passed over because they do not match.
+    /// Number of dead letters skipped because they do not match the filters.
     not_matching: u64,
-    /// An earlier replay was cut short, and this one went on to the end of that one.
+    /// Whether this run resumed an interrupted replay, and so stopped at that replay's end offset.
     resumed: bool,
-    /// Dead letters that came after that end; the next replay takes them.
+    /// Number of dead letters that arrived after this replay's end offset; the next replay includes
+    /// them.
     later: u64,
-    /// Those that failed; in a dry run all that would be published.
+    /// The dead letters that failed to replay; in a dry run, also all that would be republished.
     letters: Vec<Letter>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Letter {
     offset: u64,
-    /// Where it goes; empty when that is not known.
+    /// The destination topic; empty if it is unknown.
     to: String,
     key: Option<String>,
-    /// The subscription in which it failed, and why.
+    /// The subscription in which the message failed.
     subscription: Option<String>,
     reason: Option<String>,
-    /// How often it has been replayed, this time included.
+    /// Number of times that the message has been replayed, including this time.
     replay_count: u32,
-    /// Why it could not be replayed.
+    /// Why the message could not be replayed.
     error: Option<String>,
 }
 
@@ -185,13 +186,13 @@ impl ReplayDlq {
     }
 }
 
-/// How many dead letters the next request asks for.
+/// Returns the number of dead letters to ask for in the next request.
 fn batch_len(rate: Option<u32>, left: u64) -> u32 {
     let step = rate.map_or(BATCH_LEN, |rate| (rate / STEPS_PER_SECOND).clamp(1, BATCH_LEN));
     u32::try_from(left).unwrap_or(u32::MAX).min(step)
 }
 
-/// One request; while the broker is away or somebody else replays, it is made again.
+/// Sends one replay request. Retries while the broker is unavailable or another replay is running.
 async fn batch(
     control: &mut ControlClient,
     request: &ReplayDeadLettersRequest,
@@ -208,8 +209,8 @@ async fn batch(
     }
 }
 
-/// Lets a replay that did what was asked of it end where it is. When that fails, the next replay
-/// goes on to the end of this one and then says so.
+/// Marks the replay as finished after it has reached `--limit`. If this call fails, the next replay
+/// resumes this one and reports that it did.
 async fn close(control: &mut ControlClient, request: ReplayDeadLettersRequest) {
     let request = ReplayDeadLettersRequest { close: !request.dry_run, ..request };
     if request.close {
@@ -234,7 +235,8 @@ impl Replay {
         }
     }
 
-    /// Came to its end. When nothing of it could be done, it failed.
+    /// Finishes a replay that reached its end. Returns an error if there were failures and nothing
+    /// was replayed.
     fn complete(self) -> Result<Replay, OpError> {
         match self.partial() {
             Some(why) if self.replayed == 0 && !self.dry_run => Err(OpError::refused(why)),
@@ -242,13 +244,14 @@ impl Replay {
         }
     }
 
-    /// Broke off. When something of it was done, that is the result, with what was not.
+    /// Returns the error for an interrupted replay, including how many messages were already
+    /// republished.
     fn broken_off(self, error: &OpError) -> Result<Replay, OpError> {
         if self.replayed == 0 || self.dry_run {
             return Err(error.clone());
         }
         Err(OpError::refused(format!(
-            "{}; {} were published before that: run it again to go on",
+            "{}; {} were published before the failure: run the command again to resume",
             error.message, self.replayed
         )))
     }
@@ -276,7 +279,7 @@ impl Output for Replay {
         }
         let did = if self.dry_run { "would replay" } else { "replayed" };
         lines.push(format!(
-            "{did} {} dead letters of {}; passed over: {} replayed before, {} not matching",
+            "{did} {} dead letters of {}; skipped: {} replayed before, {} not matching",
             self.replayed, self.topic, self.replayed_before, self.not_matching
         ));
         lines.join("\n")
@@ -285,8 +288,8 @@ impl Output for Replay {
     fn notes(&self) -> Vec<String> {
         match (self.resumed, self.later) {
             (true, 1..) => vec![format!(
-                "this went on with a replay that was cut short, to the end of that one; {} dead \
-                 letters came after it: run it again for them",
+                "resumed an interrupted replay and stopped at its end; {} dead letters \
+                 arrived later: run the command again to replay them",
                 self.later
             )],
             _ => Vec::new(),

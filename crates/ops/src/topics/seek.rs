@@ -1,4 +1,4 @@
-//! `topics seek`: a subscription goes on from another place.
+//! `topics seek`: moves a subscription's cursor.
 
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
@@ -12,32 +12,33 @@ use danube_wire::proto::control::SeekSubscriptionRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Put a subscription's cursor; what was delivered before and is not acknowledged is void
+/// Move a subscription's cursor; unacknowledged deliveries are cancelled
 #[derive(Debug, clap::Args)]
 pub struct Seek {
     #[command(flatten)]
     subscription: SubscriptionArg,
     #[command(flatten)]
     target: Target,
-    /// Print what would be done and do nothing
+    /// Show the new offsets without moving the cursor
     #[arg(long)]
     dry_run: bool,
-    /// Where the position is not kept any more or not there yet, take the nearest that is
+    /// If the position is no longer retained or does not exist yet, use the nearest available one
     #[arg(long)]
     clamp: bool,
 }
 
-/// One place, in one of three ways.
+/// The position to seek to, given in one of three ways.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct Target {
-    /// Where to: earliest, latest, offset:N or time:RFC3339
+    /// Position to move to: earliest, latest, offset:N or time:RFC3339
     #[arg(long, value_name = "POSITION")]
     to: Option<Position>,
-    /// To this offset, as --to offset:N does
+    /// Move to this offset; the same as --to offset:N
     #[arg(long, value_name = "N")]
     to_offset: Option<u64>,
-    /// To the first message that came at this time or later, in nanoseconds since 1970
+    /// Move to the first message that arrived at or after this time, in nanoseconds since the Unix
+    /// epoch
     #[arg(long, value_name = "NS")]
     to_timestamp_ns: Option<u64>,
 }
@@ -47,14 +48,14 @@ impl Target {
         match (self.to, self.to_offset, self.to_timestamp_ns) {
             (Some(position), None, None) => Ok(position),
             (None, Some(offset), None) => Ok(Position::Offset(Offset(offset))),
-            // Brokers count milliseconds; none that began before it is at this time or later.
+            // Brokers store milliseconds. Round up, so that no earlier message is included.
             (None, None, Some(ns)) => Ok(Position::Time(WallMs(ns.div_ceil(1_000_000)))),
             _ => Err(OpError::usage("give one of to, to_offset and to_timestamp_ns")),
         }
     }
 }
 
-/// What became of each partition.
+/// The old and new cursor of a subscription in each partition.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Sought {
     subscription: String,
@@ -67,7 +68,7 @@ struct Partition {
     topic: String,
     old_offset: u64,
     new_offset: u64,
-    /// Why it was not moved.
+    /// Why the cursor was not moved in this partition.
     error: Option<String>,
 }
 
@@ -84,7 +85,8 @@ impl Operation for Seek {
         let (topic, subscription) = self.subscription.names().ok().filter(|_| !self.dry_run)?;
         let to = self.target.position().ok()?;
         Some(format!(
-            "subscription `{subscription}` of topic `{topic}` will go on at {to}, and its place now will be gone"
+            "subscription `{subscription}` of topic `{topic}` will move to {to}, and its \
+             current position will be lost"
         ))
     }
 

@@ -1,4 +1,4 @@
-//! `topics set-dispatch-config`.
+//! `topics set-dispatch-config`: sets a subscription's in-flight limit.
 
 use super::get_dispatch_config::DispatchConfig;
 use crate::args::SubscriptionArg;
@@ -12,12 +12,12 @@ use danube_wire::proto::danube_admin::{
     SetSubscriptionDispatchConfigRequest, SubscriptionDispatchConfig,
 };
 
-/// Set how many messages of a subscription may be delivered and not acknowledged
+/// Set the maximum number of delivered but unacknowledged messages for a subscription
 #[derive(Debug, clap::Args)]
 pub struct SetDispatchConfig {
     #[command(flatten)]
     subscription: SubscriptionArg,
-    /// How many, 1 to 10000
+    /// Maximum number of unacknowledged messages, from 1 to 10000
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(UNACKED_MESSAGES_MAX)))]
     max_unacked_messages: u32,
 }

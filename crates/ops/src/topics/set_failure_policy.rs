@@ -1,7 +1,8 @@
-//! `topics set-failure-policy`.
+//! `topics set-failure-policy`: changes a subscription's failure policy.
 //!
-//! The wire carries a policy whole, so this reads what holds now and changes what was given. A
-//! policy may be set before the first consumer comes; it starts from what the topic gives then.
+//! The RPC replaces the whole policy, so this reads the current one and applies the given options
+//! to it. For a subscription that does not exist yet, it starts from the policy inherited from the
+//! topic.
 
 use super::failure_policy::{Policy, explain};
 use crate::args::SubscriptionArg;
@@ -14,7 +15,8 @@ use danube_core::{FailurePolicy, PoisonPolicy, TopicName};
 use danube_wire::convert;
 use danube_wire::proto::danube_admin::SetSubscriptionFailurePolicyRequest;
 
-/// Change what a subscription does with failures; what is not given stays
+/// Change a subscription's failure policy (ack timeout, retries, backoff, dead-lettering); omitted
+/// options stay unchanged
 #[derive(Debug, clap::Args)]
 pub struct SetFailurePolicy {
     #[command(flatten)]
@@ -26,25 +28,25 @@ pub struct SetFailurePolicy {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Change {
-    /// Re-deliveries after the first delivery
+    /// Maximum number of redeliveries after the first delivery
     #[arg(long, value_name = "N")]
     max_redelivery_count: Option<u32>,
-    /// How long a consumer may hold a message, in milliseconds
+    /// How long a consumer may hold a message without acknowledging it, in milliseconds
     #[arg(long, value_name = "MS")]
     ack_timeout_ms: Option<u64>,
-    /// Delay before the first re-delivery, in milliseconds
+    /// Delay before the first redelivery, in milliseconds
     #[arg(long, value_name = "MS")]
     base_redelivery_delay_ms: Option<u64>,
-    /// Longest delay before a re-delivery, in milliseconds
+    /// Maximum delay before a redelivery, in milliseconds
     #[arg(long, value_name = "MS")]
     max_redelivery_delay_ms: Option<u64>,
-    /// How the delay grows
+    /// How the redelivery delay grows
     #[arg(long, value_enum, value_name = "STRATEGY")]
     backoff_strategy: Option<Backoff>,
-    /// Where messages go that failed for good
+    /// Topic that receives messages that have exhausted their redeliveries
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
-    /// What becomes of messages that failed for good
+    /// What to do with a message that has exhausted its redeliveries
     #[arg(long, value_enum, value_name = "POLICY")]
     poison_policy: Option<Poison>,
 }
@@ -53,18 +55,18 @@ struct Change {
 enum Backoff {
     /// The same delay each time
     Fixed,
-    /// Twice the delay each time
+    /// Double the delay each time
     Exponential,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Poison {
-    /// They go to the dead-letter topic
+    /// Move the message to the dead-letter topic
     #[value(name = "dead_letter", alias = "dead-letter")]
     DeadLetter,
-    /// They stay and hold up what comes after them
+    /// Keep the message and block the messages behind it
     Block,
-    /// They are dropped
+    /// Drop the message
     Drop,
 }
 

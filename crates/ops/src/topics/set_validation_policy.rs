@@ -1,4 +1,4 @@
-//! `topics set-validation-policy`: what becomes of messages that do not fit their topic's schema.
+//! `topics set-validation-policy`: sets how a topic handles messages that do not match its schema.
 
 use super::get_schema_config::{Config, Policy};
 use crate::args::TopicArg;
@@ -9,15 +9,15 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_schema::UpdateTopicValidationPolicyRequest;
 
-/// Set what becomes of messages that do not fit the topic's schema; the subject stays
+/// Set how a topic handles messages that do not match its schema; the subject stays unchanged
 #[derive(Debug, clap::Args)]
 pub struct SetValidationPolicy {
     #[command(flatten)]
     topic: TopicArg,
-    /// The policy
+    /// What to do with a message that does not match the schema
     #[arg(long, value_enum, value_name = "POLICY")]
     policy: Policy,
-    /// Decode and check payloads, not only the schema ids; off when not given
+    /// Decode and validate payloads, instead of checking only the schema ID; turned off if omitted
     #[arg(long)]
     enable_payload_validation: bool,
 }

@@ -1,4 +1,5 @@
-//! `topics storage-mode`: where a topic's messages are, in the words of the existing product.
+//! `topics storage-mode`: sets a topic's persistence level by the upstream Danube project's mode
+//! names.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -11,20 +12,21 @@ use danube_wire::proto::danube_admin::UpdateTopicStorageModeRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Say whether a topic's messages are shipped to the shared store; `topics configure --persistence` says it finer
+/// Set whether a topic's messages are uploaded to remote storage; `topics configure --persistence`
+/// offers more levels
 #[derive(Debug, clap::Args)]
 pub struct StorageMode {
     #[command(flatten)]
     topic: TopicArg,
-    /// local is persistence wal, cloud_tiered is wal_shipped
+    /// Storage mode: local means persistence level wal, cloud_tiered means wal_shipped
     #[arg(long, value_name = "MODE", value_parser = words::storage_mode())]
     mode: String,
-    /// Also where the topic promises more now
+    /// Proceed even if this weakens the topic's current persistence guarantee
     #[arg(long)]
     force: bool,
 }
 
-/// What the topic has now.
+/// A topic's storage mode after the change.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Set {
     topic: String,
@@ -49,7 +51,9 @@ impl Operation for StorageMode {
         };
         let mut topics = session.topics().await?;
         call(topics.update_topic_storage_mode(session.request(request))).await.map_err(
-            |status| channel::error(&format!("topic `{topic}` cannot be stored so"), &status),
+            |status| {
+                channel::error(&format!("storage mode of topic `{topic}` cannot be set"), &status)
+            },
         )?;
         Ok(Set { topic, storage_mode: self.mode })
     }

@@ -1,4 +1,4 @@
-//! `topics subscriptions`.
+//! `topics subscriptions`: lists a topic's subscriptions.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -10,14 +10,14 @@ use danube_wire::proto::danube_admin::TopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the names of a topic's subscriptions
+/// List the names of a topic's subscriptions
 #[derive(Debug, clap::Args)]
 pub struct Subscriptions {
     #[command(flatten)]
     topic: TopicArg,
 }
 
-/// Names, in order.
+/// Subscription names, sorted.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Names(Vec<String>);

@@ -1,4 +1,4 @@
-//! `topics unload`.
+//! `topics unload`: unloads a topic from its broker.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -10,14 +10,15 @@ use danube_wire::proto::danube_admin::TopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Let a broker put a topic out of its memory, in a cluster by moving it; its clients come back by themselves
+/// Unload a topic from its broker's memory; in a cluster it moves to another broker, and clients
+/// reconnect automatically
 #[derive(Debug, clap::Args)]
 pub struct Unload {
     #[command(flatten)]
     topic: TopicArg,
 }
 
-/// What was unloaded.
+/// The topic that was unloaded.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Unloaded {
     unloaded: String,

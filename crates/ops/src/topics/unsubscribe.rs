@@ -1,4 +1,4 @@
-//! `topics unsubscribe`.
+//! `topics unsubscribe`: deletes a subscription.
 
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
@@ -11,14 +11,14 @@ use danube_wire::proto::danube_admin::SubscriptionRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Delete a subscription; its consumers are sent away
+/// Delete a subscription and disconnect its consumers
 #[derive(Debug, clap::Args)]
 pub struct Unsubscribe {
     #[command(flatten)]
     subscription: SubscriptionArg,
 }
 
-/// What was deleted.
+/// The subscription that was deleted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Unsubscribed {
     #[schemars(with = "String")]
@@ -39,7 +39,8 @@ impl Operation for Unsubscribe {
     fn warning(&self) -> Option<String> {
         let (topic, subscription) = self.subscription.names().ok()?;
         Some(format!(
-            "subscription `{subscription}` of topic `{topic}` will be gone, and with it what it has not finished"
+            "subscription `{subscription}` of topic `{topic}` will be deleted, together with \
+             its backlog"
         ))
     }
 

@@ -1,4 +1,4 @@
-//! `topics why`: the first reason why a subscription does not move.
+//! `topics why`: explains why a subscription is stalled.
 
 use super::description;
 use crate::args::{SubscriptionArg, topic_name};
@@ -12,17 +12,18 @@ use danube_wire::proto::control::{Figures, OverviewRequest, Subscription, TopicF
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Topics of a pattern that are asked for their reasons.
+/// Maximum number of topics matching a pattern that are examined individually.
 const TOPICS_MAX: u32 = 20;
 
-/// Print why a subscription does not move, of one topic or of all that a pattern names
+/// Explain why a subscription is not making progress, on one topic or on all topics that match a
+/// pattern
 #[derive(Debug, clap::Args)]
 pub struct Why {
     #[command(flatten)]
     subscription: SubscriptionArg,
 }
 
-/// The reasons, by topic partition.
+/// Why a subscription is stalled, for each topic partition.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Reasons(Vec<Reason>);
@@ -30,13 +31,13 @@ pub struct Reasons(Vec<Reason>);
 #[derive(Debug, Serialize, JsonSchema)]
 struct Reason {
     topic: String,
-    /// Empty while it moves.
+    /// Why the subscription is stalled; empty if it is making progress.
     why: String,
-    /// Messages that are not finished.
+    /// Number of unacknowledged messages.
     backlog: u64,
-    /// Delivered and not settled.
+    /// Number of messages that were delivered and are not yet acknowledged.
     in_flight: u64,
-    /// Consumers that are connected.
+    /// Number of connected consumers.
     consumers: u64,
 }
 
@@ -55,7 +56,7 @@ impl Operation for Why {
         let reasons = reasons(&topic, &name, session).await?;
         if reasons.is_empty() {
             return Err(OpError::refused(format!("topic `{topic}` has no subscription `{name}`"))
-                .help(format!("see what it has: danube ctl topics subscriptions {topic}")));
+                .help(format!("list its subscriptions: danube ctl topics subscriptions {topic}")));
         }
         Ok(Reasons(reasons))
     }
@@ -78,7 +79,8 @@ async fn reasons(
     Ok(found.map(reason).collect())
 }
 
-/// Of all topics that a pattern names those where most waits, and a word on the others.
+/// Returns a summary row for all topics that match `pattern`, followed by the stall reasons of
+/// those with the largest backlog.
 async fn of_many(
     pattern: &TopicPattern,
     name: &SubscriptionName,
@@ -93,10 +95,10 @@ async fn of_many(
     let mut control = session.control().await?;
     let answer = call(control.overview(request)).await;
     let answer = answer.map_err(|status| {
-        channel::error(&format!("the topics of `{pattern}` cannot be looked over"), &status)
+        channel::error(&format!("failed to read the topics that match `{pattern}`"), &status)
     })?;
     let Some(fleet) = answer.fleet else {
-        return Err(OpError::refused(format!("there is no topic that `{pattern}` names")));
+        return Err(OpError::refused(format!("no topic matches `{pattern}`")));
     };
     let mut found = Vec::new();
     let waits = |row: &TopicFigures| row.figures.is_some_and(|figures| figures.backlog > 0);
@@ -105,10 +107,11 @@ async fn of_many(
     }
     let Figures { backlog, in_flight, consumers, .. } = fleet.figures.unwrap_or_default();
     let why = match found.len() {
-        0 => format!("nothing waits for `{name}` in any of {} topics", fleet.topics),
+        0 => format!("no backlog for `{name}` in any of {} topics", fleet.topics),
         shown => {
             format!(
-                "{backlog} messages wait in {} topics, over all subscriptions; most in these {shown}",
+                "{backlog} messages wait in {} topics, over all subscriptions; these {shown} \
+                 have the largest backlog",
                 fleet.topics
             )
         }
@@ -120,7 +123,7 @@ async fn of_many(
 impl Output for Reasons {
     fn text(&self) -> String {
         let line = |reason: &Reason| {
-            let why = if reason.why.is_empty() { "it moves" } else { &reason.why };
+            let why = if reason.why.is_empty() { "not stalled" } else { &reason.why };
             format!("{}: {why}", reason.topic)
         };
         self.0.iter().map(line).collect::<Vec<_>>().join("\n")

@@ -1,4 +1,4 @@
-//! `cluster storage local`.
+//! `cluster storage local`: turns remote storage off.
 
 use super::{Configured, configure};
 use crate::error::OpError;
@@ -7,10 +7,10 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
-/// Keep messages on the brokers' own disks only; what the store has stays there
+/// Keep messages only on the brokers' local disks; data already in remote storage is left there
 #[derive(Debug, clap::Args)]
 pub struct Local {
-    /// Also where topics promise that their messages are in the store; they do no more then
+    /// Proceed even if topics require remote persistence; they lose that guarantee
     #[arg(long)]
     force: bool,
 }

@@ -1,4 +1,5 @@
-//! Operations on the log's second home: an object store, a file system that several machines share, or none.
+//! Operations that configure remote storage for the log: an object store, a shared file system, or
+//! none.
 
 mod local;
 mod object_store;
@@ -19,15 +20,16 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How long the broker may take, which tries the store.
+/// RPC timeout. It is long because the broker tests the remote storage before it accepts the
+/// change.
 const TRIAL_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Where the log is stored from now on.
+/// The storage mode now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Configured {
-    /// `local`, `shared_fs` or `object_store`.
+    /// Storage mode: `local`, `shared_fs` or `object_store`.
     mode: String,
-    /// What that means.
+    /// A description of the new storage configuration.
     message: String,
 }
 
@@ -37,7 +39,8 @@ impl Output for Configured {
     }
 }
 
-/// What new topics promise, as the option that says so.
+/// Converts `--persistence` into the storage option that sets the default persistence level of new
+/// topics.
 fn level(persistence: Option<String>) -> impl Iterator<Item = (String, String)> {
     persistence.into_iter().map(|level| ("persistence".to_owned(), level))
 }

@@ -1,4 +1,4 @@
-//! `cluster storage object-store`.
+//! `cluster storage object-store`: configures an object store as remote storage.
 
 use super::{Configured, configure, level};
 use crate::args::pairs;
@@ -10,22 +10,23 @@ use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
-/// Store the log in an object store as well, which is tried before it is taken
+/// Also store the log in an object store; the broker tests access before it accepts the change
 #[derive(Debug, clap::Args)]
 pub struct ObjectStore {
-    /// What kind of store it is; s3 is also whatever speaks it
+    /// Type of object store; use s3 for any S3-compatible service
     #[arg(long, value_name = "BACKEND", value_parser = words::backend())]
     backend: String,
-    /// The bucket, with a prefix if it has other things too
+    /// Bucket name, optionally followed by a key prefix
     #[arg(long, value_name = "BUCKET/PREFIX")]
     root: String,
-    /// How to get in, such as endpoint=http://127.0.0.1:9000, access_key=..., secret_key=...
+    /// Connection option, such as endpoint=http://127.0.0.1:9000, access_key=... or secret_key=...;
+    /// repeatable
     #[arg(long = "option", value_name = "NAME=VALUE")]
     options: Vec<SecretOption>,
-    /// What new topics with an intent promise of it [default: wal_shipped]
+    /// Default persistence level of new topics that have an intent [default: wal_shipped]
     #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
     persistence: Option<String>,
-    /// Also where topics promise that their messages are in the present store
+    /// Proceed even if topics rely on the current remote storage for their persistence guarantee
     #[arg(long)]
     force: bool,
 }

@@ -1,4 +1,4 @@
-//! `cluster storage shared-fs`.
+//! `cluster storage shared-fs`: configures a shared directory as remote storage.
 
 use super::{Configured, configure, level};
 use crate::error::OpError;
@@ -8,16 +8,16 @@ use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
-/// Store the log in a directory that outlives the machine as well, such as an NFS mount
+/// Also store the log in a directory that survives the loss of the machine, such as an NFS mount
 #[derive(Debug, clap::Args)]
 pub struct SharedFs {
-    /// The directory; it must be there
+    /// Path of the directory, which must already exist
     #[arg(long, value_name = "PATH")]
     root: String,
-    /// What new topics with an intent promise of it [default: wal_shipped]
+    /// Default persistence level of new topics that have an intent [default: wal_shipped]
     #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
     persistence: Option<String>,
-    /// Also where topics promise that their messages are in the present store
+    /// Proceed even if topics rely on the current remote storage for their persistence guarantee
     #[arg(long)]
     force: bool,
 }

@@ -1,4 +1,4 @@
-//! `cluster storage status`.
+//! `cluster storage status`: shows the state of uploads to remote storage.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,29 +9,32 @@ use danube_wire::proto::control::{DescribeStorageRequest, DescribeStorageRespons
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print where the log is stored, and what a lost machine would take along now
+/// Show where the log is stored, and how much would be lost if the broker's machine failed now
 #[derive(Debug, clap::Args)]
 pub struct Status {}
 
-/// Where the log is stored beside the broker's disk.
+/// The status of the broker's remote storage.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Storage {
-    /// `local`, `shared_fs` or `object_store`.
+    /// Storage mode: `local`, `shared_fs` or `object_store`.
     mode: String,
-    /// Such as `s3://bucket/prefix`.
+    /// Location of the remote storage, such as `s3://bucket/prefix`.
     place: Option<String>,
-    /// `local`, `opening`, `filling`, `shipping`, `behind` or `ended`.
+    /// Upload state: `local` (no remote storage), `opening`, `filling` (initial upload), `shipping`
+    /// (up to date), `behind` or `ended` (uploads stopped).
     state: String,
-    /// How old the oldest write is at most that a lost machine would take along; absent while nothing can be restored.
+    /// Upper bound on the age of the oldest write that has not been uploaded, in milliseconds.
+    /// Absent while remote storage holds nothing to restore from.
     behind_ms: Option<u64>,
-    /// What is wrong, if anything is.
+    /// The current remote storage error, if any.
     why: Option<String>,
-    /// Topics that promise that their messages are there.
+    /// Number of topics that require remote persistence.
     topics: u64,
-    /// Bytes that were stored since it was opened.
+    /// Bytes uploaded since the broker opened the remote storage.
     bytes: u64,
-    /// Requests since then: writes and lists, and reads.
+    /// Write and list requests since the broker opened the remote storage.
     writes: u64,
+    /// Read requests since the broker opened the remote storage.
     reads: u64,
 }
 
@@ -56,22 +59,27 @@ impl Operation for Status {
 }
 
 impl Storage {
-    /// What somebody wants to know who has a machine to lose.
+    /// Explains the upload state in terms of what would be lost if the machine failed.
     fn sentence(&self) -> String {
         let behind = self.behind_ms.unwrap_or(0).div_ceil(1000);
         match &*self.state {
             "local" => {
-                "messages are on the broker's own disk only: they go with its machine".to_owned()
+                "messages are only on the broker's local disk and are lost if its machine is \
+                 lost"
+                    .to_owned()
             }
-            "opening" => "it is being opened; nothing is shipped at the moment".to_owned(),
-            "filling" => {
-                "what the broker has is being stored; until then a restore has nothing newer than its last start".to_owned()
+            "opening" => "remote storage is being opened; nothing is being uploaded yet".to_owned(),
+            "filling" => "the existing log is being uploaded; until that finishes, a restore has \
+                 nothing newer than the broker's last start"
+                .to_owned(),
+            "shipping" => {
+                format!("losing the machine would lose at most the last {behind} s of writes")
             }
-            "shipping" => format!("a lost machine would take along the last {behind} s at most"),
             "behind" => format!(
-                "a lost machine would take along the last {behind} s; topics that promise to lose less take no messages now"
+                "losing the machine would lose the last {behind} s of writes; topics with a \
+                 stricter guarantee are rejecting publishes"
             ),
-            _ => "nothing is shipped any more".to_owned(),
+            _ => "uploads have stopped".to_owned(),
         }
     }
 }
@@ -79,14 +87,11 @@ impl Storage {
 impl Output for Storage {
     fn text(&self) -> String {
         let mut lines = vec![format!("Mode: {}", self.mode)];
-        lines.extend(self.place.iter().map(|place| format!("Place: {place}")));
+        lines.extend(self.place.iter().map(|place| format!("Location: {place}")));
         lines.push(format!("State: {}, {}", self.state, self.sentence()));
         lines.extend(self.why.iter().map(|why| format!("Fault: {why}")));
         if self.place.is_some() {
-            lines.push(format!(
-                "Topics: {}, which promise that their messages are there",
-                self.topics
-            ));
+            lines.push(format!("Topics: {} require remote persistence", self.topics));
             lines.push(format!(
                 "Stored: {:.1} MB, with {} writes and {} reads since it was opened",
                 self.bytes as f64 / 1e6,

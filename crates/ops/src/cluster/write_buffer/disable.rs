@@ -1,4 +1,4 @@
-//! `cluster write-buffer disable`.
+//! `cluster write-buffer disable`: turns the write buffer off.
 
 use super::{Configured, configure};
 use crate::error::OpError;
@@ -7,7 +7,7 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 
-/// Do without a write buffer; topics that promise it promise wal_shipped then
+/// Disable the write buffer; topics that require it fall back to persistence level wal_shipped
 #[derive(Debug, clap::Args)]
 pub struct Disable {}
 

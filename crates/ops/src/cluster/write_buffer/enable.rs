@@ -1,4 +1,4 @@
-//! `cluster write-buffer enable`.
+//! `cluster write-buffer enable`: turns the write buffer on or changes its settings.
 
 use super::{Configured, configure};
 use crate::error::OpError;
@@ -8,25 +8,28 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 
-/// Have a Valkey server keep what was published until the shared store has it; what is not said stays as it is
+/// Use a Valkey server to hold published messages until they reach remote storage; omitted options
+/// stay unchanged
 #[derive(Debug, clap::Args)]
 pub struct Enable {
-    /// A server, such as redis://buffer.example:6379, or rediss:// with TLS; the primary among several is written to
+    /// Server URLs, such as redis://buffer.example:6379, or rediss:// for TLS; writes go to the
+    /// primary among them
     #[arg(long = "endpoints", value_name = "URL", value_delimiter = ',')]
     endpoints: Vec<SecretUrl>,
-    /// ha: a replica has each publish within 100 ms, or it is refused; dev: no replica is waited for
+    /// ha: reject a publish unless a replica has it within 100 ms; dev: do not wait for replicas
     #[arg(long, value_name = "PROFILE", value_parser = ["ha", "dev"])]
     profile: Option<String>,
-    /// How many replicas must have a publish before it is answered
+    /// Number of Valkey replicas that must have a publish before it is acknowledged
     #[arg(long, value_name = "N")]
     wait_replicas: Option<u32>,
-    /// How long they may take, in milliseconds
+    /// How long to wait for the replicas, in milliseconds
     #[arg(long, value_name = "MS")]
     wait_timeout_ms: Option<u64>,
-    /// What becomes of a publish that they did not have by then: fail refuses it, ack accepts it
+    /// What to do with a publish when the replicas time out: fail rejects it, ack accepts it
     #[arg(long, value_name = "WORD", value_parser = ["fail", "ack"])]
     on_wait_timeout: Option<String>,
-    /// Of the official product, where a buffer keeps closed files; here it keeps what the store lacks
+    /// Accepted for compatibility with the upstream Danube project; this buffer holds only data
+    /// that is not yet in remote storage
     #[arg(long, value_name = "N")]
     max_cached_segments: Option<u32>,
 }

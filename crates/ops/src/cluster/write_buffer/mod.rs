@@ -1,4 +1,5 @@
-//! Operations on the write buffer, where what was published is until the shared store has it.
+//! Operations on the write buffer, a Valkey server that holds published messages until they reach
+//! remote storage.
 
 mod disable;
 mod enable;
@@ -17,14 +18,15 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How long the broker may take, which tries the servers.
+/// RPC timeout. It is long because the broker tests the Valkey servers before it accepts the
+/// change.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What there is now.
+/// The write buffer configuration now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Configured {
     enabled: bool,
-    /// `ha`, `dev` or `custom`; empty without a buffer.
+    /// Replication profile: `ha`, `dev` or `custom`. Empty if the write buffer is disabled.
     profile: String,
     message: String,
 }

@@ -1,4 +1,4 @@
-//! `cluster write-buffer status`.
+//! `cluster write-buffer status`: shows the state of the write buffer.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,18 +9,18 @@ use danube_wire::proto::control::DescribeStorageRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print whether there is a write buffer, and whether it takes what is published
+/// Show whether a write buffer is enabled and whether it is accepting writes
 #[derive(Debug, clap::Args)]
 pub struct Status {}
 
-/// A write buffer.
+/// The status of the write buffer.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Buffer {
     enabled: bool,
-    /// `ha`, `dev` or `custom`.
+    /// Replication profile: `ha`, `dev` or `custom`.
     profile: Option<String>,
     endpoints: Vec<String>,
-    /// Why it takes nothing, if that is so.
+    /// Why the buffer is not accepting writes; absent while it is healthy.
     why: Option<String>,
 }
 
@@ -54,8 +54,8 @@ impl Output for Buffer {
             return "there is no write buffer".to_owned();
         };
         let state = match &self.why {
-            None => "it has what is published until the shared store does".to_owned(),
-            Some(why) => format!("it takes nothing now: {why}"),
+            None => "holding published messages until they reach remote storage".to_owned(),
+            Some(why) => format!("not accepting writes: {why}"),
         };
         format!("Profile: {profile}\nEndpoints: {}\nState: {state}", self.endpoints.join(", "))
     }

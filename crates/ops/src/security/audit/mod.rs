@@ -1,4 +1,4 @@
-//! Operations on the audit log: who changed what, who was denied, and whether it is all still there.
+//! Operations on the audit log, which records changes and denied requests in a hash chain.
 
 mod tail;
 mod verify;
@@ -14,15 +14,16 @@ use danube_core::NodeId;
 use danube_wire::proto::danube_admin::Empty;
 use tonic::{Code, Status};
 
-/// What is said where there is no line.
-const NO_LINE: &str = "the audit log has no line yet; a broker that asks for tokens writes one with each change: \
-                       `danube start --auth-mode auto-tls`";
+/// Message shown when the audit log is empty.
+const NO_LINE: &str = "the audit log is empty; a broker records every change when authentication is on: `danube \
+     start --auth-mode auto-tls`";
 
-/// Where the log of a broker is: of the one that is asked, if nobody says which.
+/// Returns the name of the topic that holds a broker's audit log. Defaults to the connected broker.
 async fn topic(session: &Session, broker: Option<u64>) -> Result<String, OpError> {
     let broker = match broker {
         Some(broker) => broker,
-        // One that is alone is asked for nothing of the kind, nor is whoever may only read the log.
+        // `ClusterStatus` fails on a standalone broker, and for a caller who may only read the
+        // audit log. Assume a standalone broker in both cases.
         None => match call(session.cluster().await?.cluster_status(Empty {})).await {
             Ok(status) => status.self_node_id,
             Err(_) => NodeId::ALONE.0,
@@ -31,10 +32,11 @@ async fn topic(session: &Session, broker: Option<u64>) -> Result<String, OpError
     Ok(audit_topic(NodeId(broker)))
 }
 
-/// What a call that reads the log has answered; `None` where there is none yet.
+/// Returns the response of an RPC that reads the audit log, or `None` if the log does not exist
+/// yet.
 ///
 /// # Errors
-/// Why it cannot be read.
+/// Any RPC failure other than `NOT_FOUND`.
 fn read<T>(answer: Result<T, Status>) -> Result<Option<T>, OpError> {
     match answer {
         Err(status) if status.code() == Code::NotFound => Ok(None),

@@ -1,4 +1,4 @@
-//! `security audit tail`.
+//! `security audit tail`: shows the latest audit log entries.
 
 use super::{NO_LINE, read, topic};
 use crate::channel::call;
@@ -14,41 +14,43 @@ use serde::Serialize;
 
 const COUNT_DEFAULT: u32 = 20;
 
-/// Print what was changed of late, by whom, and who was denied what
+/// Show the latest audit log entries: who changed what, and which requests were denied
 #[derive(Debug, clap::Args)]
 pub struct Tail {
-    /// How many lines
+    /// Number of entries to show
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = COUNT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=500))]
     count: u32,
-    /// Whose log, in a cluster, where each broker has one of its own
+    /// Read this broker's audit log; in a cluster each broker has its own [default: the connected
+    /// broker]
     #[arg(long, value_name = "ID")]
     broker_id: Option<u64>,
 }
 
-/// The last lines, the newest at the end.
+/// The latest audit log entries, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Lines(Vec<Line>);
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Line {
-    /// Counted from 1.
+    /// Sequence number of the entry, starting at 1.
     number: u64,
-    /// In milliseconds since 1970.
+    /// Time of the call, in milliseconds since the Unix epoch.
     at: u64,
-    /// Nobody knows who called without a good token.
+    /// The calling principal; absent if the caller had no valid token.
     who: Option<String>,
     /// The address that the call came from.
     from: Option<String>,
-    /// The call, as the wire names it.
+    /// The full name of the RPC method.
     call: String,
-    /// What it was about.
+    /// The resource that the call targeted.
     on: String,
-    /// `ok`, or the kind of refusal.
+    /// `ok`, or the kind of error with which the call was rejected.
     outcome: String,
-    /// Why it was refused.
+    /// Why the call was rejected.
     why: Option<String>,
-    /// Denials before it that have no line, as there were too many.
+    /// Number of denied calls before this entry that were not recorded because too many arrived at
+    /// once.
     missed: u64,
 }
 
@@ -70,8 +72,8 @@ impl Operation for Tail {
         let lines = samples.iter().map(|text| {
             let line: Result<AuditLine, _> = serde_json::from_str(text);
             line.map(Line::from).map_err(|why| {
-                OpError::refused(format!("the audit log has a line that is none of ours: {why}"))
-                    .help("`danube ctl security audit verify` says where")
+                OpError::refused(format!("the audit log contains a malformed line: {why}"))
+                    .help("`danube ctl security audit verify` shows where")
             })
         });
         lines.collect::<Result<_, _>>().map(Lines)
@@ -123,7 +125,7 @@ impl Output for Lines {
             return vec![NO_LINE.to_owned()];
         }
         let missed: u64 = self.0.iter().map(|line| line.missed).sum();
-        let note = format!("{missed} more denials have no line: there were too many at once");
+        let note = format!("{missed} more denials were not recorded: too many arrived at once");
         if missed == 0 { Vec::new() } else { vec![note] }
     }
 }
@@ -143,6 +145,6 @@ mod tests {
             2023-11-14T22:13:20.000Z  user:ann  10.0.0.7  DeleteTopic  topic `/a/b`  ok
             2023-11-14T22:13:20.000Z  -         10.0.0.7  DeleteTopic  topic `/a/c`  permission_denied: `user:bob` lacks Produce
             2023-11-14T22:13:20.000Z  user:ann  10.0.0.7  DeleteTopic  the cluster   ok"#]].assert_eq(&lines.text());
-        assert_eq!(lines.notes(), ["3 more denials have no line: there were too many at once"]);
+        assert_eq!(lines.notes(), ["3 more denials were not recorded: too many arrived at once"]);
     }
 }

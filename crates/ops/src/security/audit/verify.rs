@@ -1,4 +1,4 @@
-//! `security audit verify`.
+//! `security audit verify`: checks the audit log's hash chain.
 
 use super::{NO_LINE, read, topic};
 use crate::channel::call;
@@ -14,23 +14,26 @@ use serde::Serialize;
 use std::fmt;
 use std::str::FromStr;
 
-/// Messages of one answer.
+/// Number of audit lines to fetch per request.
 const PAGE: u32 = 1_000;
-/// Faults that are told; who has more knows enough.
+/// Maximum number of hash chain errors to report.
 const FAULTS_MAX: usize = 20;
 
-/// Check that no line of the audit log was changed, left out or put in
+/// Verify the audit log's hash chain, to detect lines that were changed, removed or inserted
 #[derive(Debug, clap::Args)]
 pub struct Verify {
-    /// The seal that this command printed before: lines that are missing at the end show by it
+    /// Seal printed by an earlier run of this command; used to detect lines removed from the end of
+    /// the log
     #[arg(long, value_name = "NUMBER:HASH")]
     seal: Option<Seal>,
-    /// Whose log, in a cluster, where each broker has one of its own
+    /// Verify this broker's audit log; in a cluster each broker has its own [default: the connected
+    /// broker]
     #[arg(long, value_name = "ID")]
     broker_id: Option<u64>,
 }
 
-/// A line's number, and its hash in hex.
+/// The number of an audit line and its hash in hex. A saved seal lets a later run detect that the
+/// log was truncated or rewritten.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Seal(u64, String);
 
@@ -42,7 +45,9 @@ impl FromStr for Seal {
             let is_hash = hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
             Some(Seal(number.parse().ok().filter(|_| is_hash)?, hash.to_ascii_lowercase()))
         });
-        seal.ok_or_else(|| "it is no seal; give it as `security audit verify` prints it".to_owned())
+        seal.ok_or_else(|| {
+            "not a valid seal; give it as `security audit verify` prints it".to_owned()
+        })
     }
 }
 
@@ -52,20 +57,21 @@ impl fmt::Display for Seal {
     }
 }
 
-/// What was found.
+/// The result of verifying the audit log.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Verdict {
-    /// Lines that were read.
+    /// Number of lines that were read.
     lines: u64,
-    /// The number of the first one that is kept.
+    /// Number of the oldest line that is still retained.
     first: u64,
-    /// The last line's number and hash; keep it somewhere else to notice if lines go missing there.
+    /// The last line's number and hash. Store it elsewhere and pass it as `--seal` later to detect
+    /// truncation.
     seal: Option<String>,
-    /// What is wrong, and where.
+    /// The errors that were found, each with its position.
     faults: Vec<String>,
 }
 
-/// Reads the log line by line.
+/// Verifies the hash chain one line at a time.
 #[derive(Default)]
 struct Reader {
     chain: Option<Chain>,
@@ -91,8 +97,7 @@ impl Reader {
             && *wanted == number
         {
             if sealed != hash {
-                let fault =
-                    format!("offset {offset}: line {number} is another one than was sealed");
+                let fault = format!("offset {offset}: line {number} does not match the seal");
                 self.found.faults.push(fault);
             }
             self.wanted = None;
@@ -150,20 +155,22 @@ impl Output for Verdict {
         match &self.seal {
             None => NO_LINE.to_owned(),
             Some(seal) => {
-                format!("{} lines, each sealed with the one before\nseal: {seal}", self.lines)
+                format!(
+                    "{} lines, each chained to the previous one by its hash\nseal: {seal}",
+                    self.lines
+                )
             }
         }
     }
 
     fn notes(&self) -> Vec<String> {
-        let note = format!("lines before number {} are not kept any more", self.first);
+        let note = format!("lines before number {} are no longer retained", self.first);
         if self.first > 1 { vec![note] } else { Vec::new() }
     }
 
     fn refused(&self) -> Option<String> {
         let faults = self.faults.join("\n");
-        (!self.faults.is_empty())
-            .then(|| format!("the audit log is not as it was written: {faults}"))
+        (!self.faults.is_empty()).then(|| format!("the audit log failed verification: {faults}"))
     }
 }
 
@@ -194,7 +201,10 @@ mod tests {
         assert!(cut.contains("line 3, which was sealed, is missing"), "{cut}");
         let other = format!("2:{}", seal.split_once(':').expect("two parts").1);
         assert!(
-            look(&lines, Some(&other)).refused().expect("another").contains("line 2 is another")
+            look(&lines, Some(&other))
+                .refused()
+                .expect("another")
+                .contains("line 2 does not match")
         );
     }
 

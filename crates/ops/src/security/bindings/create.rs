@@ -1,4 +1,4 @@
-//! `security bindings create`.
+//! `security bindings create`: grants roles to a principal.
 
 use super::{Binding, BindingArg};
 use crate::channel::{self, call};
@@ -9,18 +9,18 @@ use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{BindingDefinition, CreateBindingRequest};
 
-/// Give somebody roles: on the cluster, in a namespace, or on topics
+/// Grant roles to a principal on the cluster, in a namespace, or on topics
 #[derive(Debug, clap::Args)]
 pub struct Create {
     #[command(flatten)]
     binding: BindingArg,
-    /// Whether it is a person or a program
+    /// Whether the principal is a person or a program
     #[arg(long, value_name = "TYPE", value_parser = words::principal_type())]
     principal_type: String,
-    /// Who gets them, as their tokens name them
+    /// Name of the principal, as it appears in its tokens
     #[arg(long, value_name = "NAME")]
     principal_name: String,
-    /// Which roles; `security roles list` shows those that there are
+    /// Roles to grant; `security roles list` shows the available roles
     #[arg(long, value_name = "ROLES", value_delimiter = ',', required = true)]
     roles: Vec<String>,
 }
@@ -48,7 +48,7 @@ impl Operation for Create {
         let mut security = session.security().await?;
         let made = call(security.create_binding(session.request(request))).await;
         made.map_err(|status| {
-            channel::error(&format!("binding `{}` cannot be made", binding.id), &status)
+            channel::error(&format!("binding `{}` cannot be created", binding.id), &status)
         })?;
         Ok(binding.into())
     }

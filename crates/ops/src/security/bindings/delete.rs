@@ -1,4 +1,4 @@
-//! `security bindings delete`.
+//! `security bindings delete`: deletes a role binding.
 
 use super::BindingArg;
 use crate::channel::{self, call};
@@ -10,14 +10,14 @@ use danube_wire::proto::danube_admin::DeleteBindingRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Take away what a binding gives
+/// Delete a binding, revoking the roles that it grants
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     #[command(flatten)]
     binding: BindingArg,
 }
 
-/// What was deleted.
+/// The binding that was deleted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deleted {
     deleted: String,
@@ -34,7 +34,9 @@ impl Operation for Delete {
 
     fn warning(&self) -> Option<String> {
         let id = self.binding.id.escape_debug();
-        Some(format!("binding `{id}` will be gone, and what it allows ends at once"))
+        Some(format!(
+            "binding `{id}` will be deleted, and the access that it grants ends immediately"
+        ))
     }
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {

@@ -1,4 +1,4 @@
-//! `security bindings get`.
+//! `security bindings get`: shows one role binding.
 
 use super::{Binding, BindingArg};
 use crate::channel::{self, call};
@@ -8,7 +8,7 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::GetBindingRequest;
 
-/// Print who has which roles by a binding
+/// Show a binding's principal, roles and scope
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]

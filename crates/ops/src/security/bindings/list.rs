@@ -1,4 +1,4 @@
-//! `security bindings list`.
+//! `security bindings list`: lists role bindings.
 
 use super::Binding;
 use crate::channel::{self, call};
@@ -14,24 +14,24 @@ use danube_wire::proto::danube_admin::{Empty, ListBindingsRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print who has which roles, and on what
+/// List bindings: which principals have which roles, and on which resources
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only those that count there
+    /// Show only bindings with this scope
     #[arg(long, value_name = "SCOPE", value_parser = words::scope())]
     scope: Option<String>,
-    /// The namespace or the topics of that scope, as the bindings name them
+    /// The namespace or topics of that scope, exactly as the bindings name them
     #[arg(long, value_name = "RESOURCE", default_value = "", requires = "scope")]
     resource: String,
-    /// Only what they have: `ann` or `user:ann`
+    /// Show only this principal's bindings: `ann` or `user:ann`
     #[arg(long, value_name = "PRINCIPAL")]
     principal: Option<String>,
-    /// Only those that count for a topic, `/agents/tasks`, or a namespace, `agents`
+    /// Show only bindings that apply to this topic (`/agents/tasks`) or namespace (`agents`)
     #[arg(long, value_name = "RESOURCE")]
     on: Option<String>,
 }
 
-/// Bindings, the wider scopes first.
+/// Role bindings, widest scope first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Bindings(Vec<Binding>);

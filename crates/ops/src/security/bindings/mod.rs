@@ -1,4 +1,4 @@
-//! Operations on bindings, which give roles to somebody.
+//! Operations on bindings, which grant roles to a principal within a scope.
 
 mod create;
 mod delete;
@@ -17,20 +17,20 @@ use danube_wire::proto::danube_admin::BindingDefinition;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Who has which roles, and on what.
+/// A grant of roles to a principal on a resource.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Binding {
-    /// Its id, once for each scope and resource.
+    /// The binding's ID, unique within its scope and resource.
     id: String,
-    /// `user` or `service_account`.
+    /// Type of the principal: `user` or `service_account`.
     principal_type: String,
-    /// Who.
+    /// Name of the principal that receives the roles.
     principal_name: String,
-    /// Which roles.
+    /// The roles that the binding grants.
     role_names: Vec<String>,
-    /// `cluster`, `namespace` or `topic`.
+    /// Scope of the binding: `cluster`, `namespace` or `topic`.
     scope: String,
-    /// Which namespace or topics; empty for the cluster.
+    /// The namespace or topics that the binding applies to; empty for cluster scope.
     resource_name: String,
 }
 
@@ -65,16 +65,17 @@ impl Output for Binding {
     }
 }
 
-/// The binding a verb is about.
+/// The binding that an operation acts on.
 #[derive(Debug, clap::Args)]
 struct BindingArg {
-    /// Its id
+    /// Binding ID
     #[arg(value_name = "ID")]
     id: String,
-    /// Where it counts
+    /// Scope in which the binding applies
     #[arg(long, value_name = "SCOPE", value_parser = words::scope())]
     scope: String,
-    /// The namespace, or the topics: `/agents/**` for all in a namespace
+    /// Namespace or topics that the binding applies to; `/agents/**` means all topics in a
+    /// namespace
     #[arg(long, value_name = "RESOURCE", default_value = "")]
     resource: String,
 }

@@ -1,4 +1,4 @@
-//! `security roles create`.
+//! `security roles create`: creates or replaces a role.
 
 use super::Role;
 use crate::channel::{self, call};
@@ -9,13 +9,13 @@ use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{CreateRoleRequest, RoleDefinition};
 
-/// Make a role, or set what an existing one allows everybody who has it
+/// Create a role, or replace the permissions of an existing role for every principal that has it
 #[derive(Debug, clap::Args)]
 pub struct Create {
-    /// Its name
+    /// Role name
     #[arg(value_name = "NAME")]
     name: String,
-    /// What it allows
+    /// Permissions that the role grants
     #[arg(
         long,
         value_name = "PERMISSIONS",
@@ -42,7 +42,7 @@ impl Operation for Create {
         let mut security = session.security().await?;
         let made = call(security.create_role(session.request(request))).await;
         made.map_err(|status| {
-            channel::error(&format!("role `{}` cannot be made", role.name), &status)
+            channel::error(&format!("role `{}` cannot be created", role.name), &status)
         })?;
         Ok(role.into())
     }

@@ -1,4 +1,4 @@
-//! `security roles delete`.
+//! `security roles delete`: deletes a role.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,15 +9,15 @@ use danube_wire::proto::danube_admin::DeleteRoleRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Delete a role that no binding gives
+/// Delete a role that no binding uses
 #[derive(Debug, clap::Args)]
 pub struct Delete {
-    /// Its name
+    /// Role name
     #[arg(value_name = "NAME")]
     name: String,
 }
 
-/// What was deleted.
+/// The role that was deleted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deleted {
     deleted: String,
@@ -33,7 +33,7 @@ impl Operation for Delete {
     };
 
     fn warning(&self) -> Option<String> {
-        Some(format!("role `{}` will be gone", self.name.escape_debug()))
+        Some(format!("role `{}` will be deleted", self.name.escape_debug()))
     }
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {

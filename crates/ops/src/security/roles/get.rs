@@ -1,4 +1,4 @@
-//! `security roles get`.
+//! `security roles get`: shows one role.
 
 use super::Role;
 use crate::channel::{self, call};
@@ -8,10 +8,10 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::GetRoleRequest;
 
-/// Print what a role allows
+/// Show the permissions of a role
 #[derive(Debug, clap::Args)]
 pub struct Get {
-    /// Its name
+    /// Role name
     #[arg(value_name = "NAME")]
     name: String,
 }

@@ -1,4 +1,4 @@
-//! `security roles list`.
+//! `security roles list`: lists roles.
 
 use super::Role;
 use crate::channel::{self, call};
@@ -11,11 +11,11 @@ use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print all roles, first those that Danube brings
+/// List all roles, built-in roles first
 #[derive(Debug, clap::Args)]
 pub struct List {}
 
-/// Roles, first those that Danube brings.
+/// All roles, built-in roles first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Roles(Vec<Role>);

@@ -1,4 +1,4 @@
-//! Operations on roles, which are names for permissions that go together.
+//! Operations on roles, which are named sets of permissions.
 
 mod create;
 mod delete;
@@ -15,14 +15,13 @@ use danube_wire::proto::danube_admin::RoleDefinition;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// A name for some permissions.
+/// A named set of permissions.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Role {
-    /// Its name.
     name: String,
-    /// What it allows.
+    /// The permissions that the role grants.
     permissions: Vec<String>,
-    /// Whether Danube brings it, and nobody can change it.
+    /// Whether the role is built in and cannot be changed.
     system: bool,
 }
 

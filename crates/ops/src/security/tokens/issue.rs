@@ -1,4 +1,4 @@
-//! `security tokens issue`.
+//! `security tokens issue`: issues an authentication token.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -12,26 +12,26 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::fmt;
 
-/// Have the broker sign a token, and print it
+/// Issue a token signed by the broker, and print it
 #[derive(Debug, clap::Args)]
 pub struct Issue {
-    /// Who will call with it; bindings name them
+    /// Name of the principal that will use the token, as bindings refer to it
     #[arg(long, value_name = "NAME")]
     subject: String,
-    /// Whether it is a person or a program
+    /// Whether the principal is a person or a program
     #[arg(long, value_name = "TYPE", default_value = "service_account", value_parser = words::principal_type())]
     r#type: String,
-    /// How long it is good: 30m, 24h, 30d, 4w
+    /// Lifetime of the token, such as 30m, 24h, 30d or 4w
     #[arg(long, value_name = "TIME", default_value = "24h")]
     ttl: String,
 }
 
-/// A token.
+/// A newly issued authentication token.
 #[derive(Serialize, JsonSchema)]
 pub struct Issued {
-    /// What the caller sends. Whoever has it may do what its subject may.
+    /// The bearer token. Any caller that presents it has all permissions of its subject.
     token: String,
-    /// Until when it is good.
+    /// When the token expires.
     expires_at: String,
 }
 
@@ -53,7 +53,7 @@ impl Operation for Issue {
     async fn run(self, session: &Session) -> Result<Issued, OpError> {
         let ttl_seconds = lifetime_s(&self.ttl)?;
         let Issue { subject, r#type: principal_type, .. } = self;
-        let doing = format!("`{subject}` cannot have a token");
+        let doing = format!("failed to issue a token for `{subject}`");
         let request = IssueTokenRequest { subject, principal_type, ttl_seconds };
         let mut security = session.security().await?;
         let issued = call(security.issue_token(session.request(request))).await;
@@ -64,13 +64,13 @@ impl Operation for Issue {
 }
 
 impl Output for Issued {
-    /// Nothing else, for a shell that takes it.
+    /// Returns only the token, so that a shell script can capture it.
     fn text(&self) -> String {
         self.token.clone()
     }
 
     fn notes(&self) -> Vec<String> {
-        vec![format!("good until {}; keep it as you keep a password", self.expires_at)]
+        vec![format!("valid until {}; keep it secret, like a password", self.expires_at)]
     }
 
     fn is_secret(&self) -> bool {

@@ -1,5 +1,6 @@
-//! Operations on tokens, by which callers show who they are. Those that need no broker but its secret are
-//! verbs of the command line alone: no program and no page is to see that secret.
+//! Operations on authentication tokens. Commands that use the broker's signing secret directly
+//! exist only in the CLI and are not defined here, so that MCP clients and the console never see
+//! the secret.
 
 mod issue;
 mod revoke;

@@ -1,4 +1,4 @@
-//! `security tokens revoke`.
+//! `security tokens revoke`: revokes a subject's tokens.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,15 +9,15 @@ use danube_wire::proto::danube_admin::RevokeTokenRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// End all tokens that somebody has, at once; new ones can be issued
+/// Revoke all existing tokens of a subject immediately; new ones can still be issued
 #[derive(Debug, clap::Args)]
 pub struct Revoke {
-    /// Whose
+    /// Name of the principal whose tokens to revoke
     #[arg(long, value_name = "NAME")]
     subject: String,
 }
 
-/// Whose tokens were ended.
+/// The subject whose tokens were revoked.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Revoked {
     revoked: String,
@@ -34,7 +34,10 @@ impl Operation for Revoke {
 
     fn warning(&self) -> Option<String> {
         let subject = self.subject.escape_debug();
-        Some(format!("all tokens of `{subject}` will be refused, and who uses them is cut off"))
+        Some(format!(
+            "all tokens of `{subject}` will be revoked, and clients that use them will be \
+             disconnected"
+        ))
     }
 
     async fn run(self, session: &Session) -> Result<Revoked, OpError> {
@@ -50,7 +53,8 @@ impl Operation for Revoke {
 impl Output for Revoked {
     fn text(&self) -> String {
         format!(
-            "revoked all tokens that {} has; bindings stay, and a new token works",
+            "revoked all tokens of {}; its bindings are kept, and a newly issued token will \
+             work",
             self.revoked
         )
     }
