@@ -1,12 +1,12 @@
 //! A client: where the brokers are, and what everything opened through it shares.
 
-use crate::cluster::Cluster;
 use crate::connection::Options;
 use crate::consumer::ConsumerBuilder;
 use crate::error::Error;
 use crate::producer::ProducerBuilder;
 use crate::schema::Schema;
-use crate::tasks::Opened;
+use crate::session::cluster::Cluster;
+use crate::topic_cache::Opened;
 use danube_wire::connect::{Credentials, Token};
 use std::fmt::Display;
 use std::sync::Arc;

@@ -44,31 +44,36 @@
 //! Law: everything that waits in memory is bounded, by the windows of the broker for producers and
 //! by the prefetch for consumers.
 
+#![warn(missing_docs)]
+
 mod client;
-mod cluster;
 mod connection;
 mod consumer;
 mod error;
-mod link;
 #[doc(hidden)]
 pub mod measured;
 mod message;
+mod names;
 mod producer;
 mod schema;
+mod session;
 mod tasks;
+mod topic_cache;
 mod trace_context;
 mod typed;
 
 pub use client::{Client, ClientBuilder};
-pub use consumer::{Ack, Consumer, ConsumerBuilder, Extension, Message, Position};
+pub use consumer::{Consumer, ConsumerBuilder, Position};
 pub use danube_core::FaultKind;
 pub use danube_core::task::{Keep, Priority};
 #[cfg(feature = "schemas")]
 pub use danube_schema::AvroJson;
 pub use error::Error;
 pub use message::{Attributes, MessageId, NewMessage};
-pub use producer::{Producer, ProducerBuilder, Receipt, Receipts, SchemaChoice};
+pub use producer::{Producer, ProducerBuilder, SchemaChoice};
 pub use schema::Schema;
+pub use session::consumer::{Ack, Extension, Message};
+pub use session::producer::{Receipt, Receipts};
 pub use tasks::{Outcome, Park, Schedule, Task, Worker, WorkerBuilder};
 pub use typed::{TypedConsumer, TypedMessage, TypedProducer};
 

@@ -4,8 +4,8 @@
 //!
 //! Law: what is measured is what producers and consumers run; nothing here is a copy of it.
 
-use crate::consumer::measured::Receiving as Inner;
-use crate::producer::measured::Publishing as Queue;
+use crate::session::consumer::measured::Receiving as Inner;
+use crate::session::producer::measured::Publishing as Queue;
 use bytes::Bytes;
 
 /// From messages to answered receipts.

@@ -6,19 +6,13 @@
 //!
 //! Law: a version of a schema never changes, so what was fetched once stays true.
 
-use crate::cluster::Cluster;
 use crate::error::Error;
 use bytes::Bytes;
 use danube_core::FaultKind;
-use danube_wire::proto::stream::get_schema_request::Which;
-use danube_wire::proto::stream::schemas_client::SchemasClient;
-use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse};
-use parking_lot::Mutex;
+use danube_wire::proto::stream::GetSchemaResponse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::HashMap;
 use std::fmt;
-use std::sync::Arc;
 
 #[cfg(feature = "schemas")]
 mod by_type;
@@ -29,9 +23,6 @@ mod codec;
 mod codec;
 
 use codec::Codec;
-
-/// Versions that are remembered; beyond them all are forgotten and fetched again.
-const KNOWN_MAX: usize = 4_096;
 
 /// One version of a schema, as the registry has it.
 ///
@@ -53,7 +44,7 @@ pub struct Schema {
 }
 
 impl Schema {
-    fn of(found: GetSchemaResponse) -> Schema {
+    pub(crate) fn of(found: GetSchemaResponse) -> Schema {
         let codec = Codec::of(&found);
         Schema {
             id: found.schema_id,
@@ -257,57 +248,6 @@ fn read_json<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
 /// Why it has no JSON form.
 fn write_json<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, String> {
     serde_json::to_vec(value).map(Bytes::from).map_err(|error| error.to_string())
-}
-
-/// The versions that were fetched.
-#[derive(Debug, Default)]
-pub(crate) struct Known(Mutex<HashMap<(u64, u32), Arc<Schema>>>);
-
-impl Cluster {
-    /// Version `version` of the schema `id`, fetched when it is not known yet.
-    pub(crate) async fn schema(&self, id: u64, version: u32) -> Result<Arc<Schema>, Error> {
-        if let Some(schema) = self.schemas.0.lock().get(&(id, version)) {
-            return Ok(Arc::clone(schema));
-        }
-        self.fetch_schema(Which::SchemaId(id), Some(version)).await
-    }
-
-    /// The latest version of the schema `id`.
-    pub(crate) async fn latest_schema(&self, id: u64) -> Result<Arc<Schema>, Error> {
-        self.fetch_schema(Which::SchemaId(id), None).await
-    }
-
-    /// A version of `subject`, the latest when none is named.
-    pub(crate) async fn schema_of_subject(
-        &self,
-        subject: &str,
-        version: Option<u32>,
-    ) -> Result<Arc<Schema>, Error> {
-        self.fetch_schema(Which::Subject(subject.to_owned()), version).await
-    }
-
-    async fn fetch_schema(&self, which: Which, version: Option<u32>) -> Result<Arc<Schema>, Error> {
-        let which_text = match &which {
-            Which::SchemaId(id) => format!("schema `{id}`"),
-            Which::Subject(subject) => format!("schema subject `{subject}`"),
-        };
-        let channel = self.channel(self.url()).await?;
-        let request = GetSchemaRequest { which: Some(which), version };
-        let mut schemas = SchemasClient::new(channel);
-        let answer = self.options.call(schemas.get_schema(request)).await;
-        let found = answer.map_err(|status| {
-            let version =
-                version.map_or("the latest version".to_owned(), |n| format!("version {n}"));
-            Error::from_status(self.url(), &format!("{version} of {which_text}"), &status)
-        })?;
-        let schema = Arc::new(Schema::of(found));
-        let mut known = self.schemas.0.lock();
-        if known.len() >= KNOWN_MAX {
-            known.clear();
-        }
-        known.insert((schema.id, schema.version), Arc::clone(&schema));
-        Ok(schema)
-    }
 }
 
 #[cfg(test)]

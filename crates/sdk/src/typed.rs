@@ -6,16 +6,61 @@
 //!
 //! Law: a payload that is no value of the type is still a message that can be acked or nacked.
 
-use crate::consumer::{Ack, Consumer, Message};
+use crate::consumer::Consumer;
 use crate::error::Error;
 use crate::message::{MessageId, NewMessage};
-use crate::producer::{Producer, Receipt};
+use crate::producer::Producer;
 use crate::schema::{self, Schema};
+use crate::session::consumer::{Ack, Message};
+use crate::session::producer::Receipt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
+
+impl Producer {
+    /// The same producer, for values of a type instead of bytes.
+    ///
+    /// ```no_run
+    /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
+    /// #[derive(serde::Serialize)]
+    /// struct Order {
+    ///     id: u64,
+    /// }
+    ///
+    /// let orders = client.producer("/default/orders").open().await?.typed::<Order>();
+    /// orders.send(&Order { id: 17 }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn typed<T: Serialize>(self) -> TypedProducer<T> {
+        TypedProducer::new(self)
+    }
+}
+
+impl Consumer {
+    /// The same consumer, for values of a type instead of bytes.
+    ///
+    /// ```no_run
+    /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
+    /// #[derive(serde::Deserialize)]
+    /// struct Order {
+    ///     id: u64,
+    /// }
+    ///
+    /// let orders = client.consumer("/default/orders", "billing").subscribe().await?;
+    /// let orders = orders.typed::<Order>();
+    /// let order = orders.next().await?;
+    /// println!("order {}", order.value()?.id);
+    /// drop(orders.ack(&order));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn typed<T: DeserializeOwned>(self) -> TypedConsumer<T> {
+        TypedConsumer::new(self)
+    }
+}
 
 /// Publishes values of `T`; made with [`Producer::typed`].
 ///
@@ -33,7 +78,7 @@ pub struct TypedProducer<T> {
 }
 
 impl<T: Serialize> TypedProducer<T> {
-    pub(crate) fn new(producer: Producer) -> TypedProducer<T> {
+    fn new(producer: Producer) -> TypedProducer<T> {
         TypedProducer { producer, of: PhantomData }
     }
 
@@ -196,7 +241,7 @@ pub struct TypedConsumer<T> {
 }
 
 impl<T: DeserializeOwned> TypedConsumer<T> {
-    pub(crate) fn new(consumer: Consumer) -> TypedConsumer<T> {
+    fn new(consumer: Consumer) -> TypedConsumer<T> {
         TypedConsumer { consumer, of: PhantomData }
     }
 

@@ -1,10 +1,10 @@
 //! What a consumer is to be, and subscribing it.
 
-use super::crew::{Crew, Spec};
-use super::{Consumer, Leases};
-use crate::cluster::{Cluster, is_pattern};
+use super::Consumer;
 use crate::error::Error;
-use crate::producer::fresh_name;
+use crate::names::fresh_name;
+use crate::session::cluster::{Cluster, is_pattern};
+use crate::session::consumer::{Crew, Leases, Spec};
 use danube_core::{FaultKind, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::stream::{
     Credit, OpenConsumer, Position as WirePosition, SubscriptionType, position::At,

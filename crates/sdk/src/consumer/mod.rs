@@ -7,30 +7,14 @@
 //! Law: a message that the application never saw burns no attempt.
 
 mod builder;
-mod crew;
-mod inbox;
-mod leases;
-pub(crate) mod measured;
-mod member;
-mod message;
-mod ranges;
-mod settle;
 
 pub use builder::{ConsumerBuilder, Position};
-pub(crate) use leases::{Lease, Leases, Word};
-pub(crate) use member::{Member, Queue};
-pub use message::Message;
-pub use settle::{Ack, Extension};
 
-use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::schema::Schema;
-use crate::typed::TypedConsumer;
-use crew::Crew;
+use crate::session::cluster::Cluster;
+use crate::session::consumer::{Ack, Answering, Crew, Extension, Message, Queue, Ranges, Ticket};
 use futures::Stream;
-use ranges::Ranges;
-use serde::de::DeserializeOwned;
-use settle::{Answering, Ticket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -237,27 +221,6 @@ impl Consumer {
     /// ```
     pub fn topic(&self) -> &str {
         &self.topic
-    }
-
-    /// The same consumer, for values of a type instead of bytes.
-    ///
-    /// ```no_run
-    /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
-    /// #[derive(serde::Deserialize)]
-    /// struct Order {
-    ///     id: u64,
-    /// }
-    ///
-    /// let orders = client.consumer("/default/orders", "billing").subscribe().await?;
-    /// let orders = orders.typed::<Order>();
-    /// let order = orders.next().await?;
-    /// println!("order {}", order.value()?.id);
-    /// drop(orders.ack(&order));
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn typed<T: DeserializeOwned>(self) -> TypedConsumer<T> {
-        TypedConsumer::new(self)
     }
 }
 

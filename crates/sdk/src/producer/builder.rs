@@ -1,14 +1,13 @@
 //! What a producer is to be, and opening it.
 
 use super::Producer;
-use super::lane::{Lane, Spec};
-use super::queue::Limits;
-use crate::cluster::Cluster;
 use crate::error::Error;
+use crate::names::fresh_name;
+use crate::session::cluster::Cluster;
+use crate::session::producer::{Lane, Limits, Spec};
 use danube_core::TopicName;
 use danube_wire::proto::stream::{Delivery, SchemaReference, schema_reference::Version};
 use futures::future::try_join_all;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
@@ -255,10 +254,4 @@ impl ProducerBuilder {
         }
         Ok(numbered(found))
     }
-}
-
-/// A name that nobody else has.
-pub(crate) fn fresh_name() -> String {
-    // The standard library's hashers are seeded by the system, differently each time.
-    format!("sdk-{:016x}", RandomState::new().build_hasher().finish())
 }

@@ -7,30 +7,20 @@
 //! Law: a message whose receipt says that it is stored is stored once; one that is sent again
 //! after a broken connection is the same message to the broker.
 
-mod batch;
 mod builder;
-mod lane;
-pub(crate) mod measured;
-mod queue;
-mod receipt;
 
-pub(crate) use batch::Budget;
-pub(crate) use builder::fresh_name;
 pub use builder::{ProducerBuilder, SchemaChoice};
-pub(crate) use lane::Lane;
-pub use receipt::{Receipt, Receipts};
 
-use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::message::{Attributes, MessageId, NewMessage, now_ms};
 use crate::schema::Schema;
+use crate::session::cluster::Cluster;
+use crate::session::producer::{Lane, Receipt, Receipts};
 use crate::trace_context;
-use crate::typed::TypedProducer;
 use danube_core::WallMs;
 use danube_core::ids::partition_of;
 use danube_wire::stream::Message;
 use futures::future::join_all;
-use serde::Serialize;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -304,24 +294,6 @@ impl Producer {
             self.validates.store(error.is_retryable(), Ordering::Relaxed);
             None
         })
-    }
-
-    /// The same producer, for values of a type instead of bytes.
-    ///
-    /// ```no_run
-    /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
-    /// #[derive(serde::Serialize)]
-    /// struct Order {
-    ///     id: u64,
-    /// }
-    ///
-    /// let orders = client.producer("/default/orders").open().await?.typed::<Order>();
-    /// orders.send(&Order { id: 17 }).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn typed<T: Serialize>(self) -> TypedProducer<T> {
-        TypedProducer::new(self)
     }
 
     /// Messages of one key always go to the same partition, the others in turn.

@@ -8,66 +8,16 @@ mod worker;
 
 pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
-use crate::cluster::is_pattern;
 use crate::message::millis;
-use crate::{Client, Error, FaultKind, MessageId, NewMessage, Producer};
+use crate::session::cluster::is_pattern;
+use crate::topic_cache::Outlet;
+use crate::{Client, Error, FaultKind, MessageId, NewMessage};
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_client::TasksClient;
 use parking_lot::Mutex;
-use request::Replies;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::OnceCell;
 use tonic::{Request, Response, Status};
-
-/// Topics for which a client keeps something open by itself.
-const OPENED_MAX: usize = 1_024;
-
-/// What a client has opened by itself.
-#[derive(Debug, Default)]
-pub(crate) struct Opened {
-    outlets: ByTopic<Outlet>,
-    replies: ByTopic<Replies>,
-}
-
-#[derive(Debug)]
-struct Outlet {
-    producer: Producer,
-    /// When somebody was last known to answer there.
-    answered: Mutex<Option<Instant>>,
-}
-
-#[derive(Debug)]
-struct ByTopic<T>(Mutex<HashMap<String, Arc<OnceCell<Arc<T>>>>>);
-
-impl<T> Default for ByTopic<T> {
-    fn default() -> ByTopic<T> {
-        ByTopic(Mutex::default())
-    }
-}
-
-impl<T> ByTopic<T> {
-    async fn get(
-        &self,
-        topic: &str,
-        open: impl Future<Output = Result<T, Error>>,
-    ) -> Result<Arc<T>, Error> {
-        let cell = {
-            let mut all = self.0.lock();
-            if all.len() > OPENED_MAX {
-                // Whoever uses one keeps it.
-                all.clear();
-            }
-            Arc::clone(all.entry(topic.to_owned()).or_default())
-        };
-        cell.get_or_try_init(|| async { open.await.map(Arc::new) }).await.cloned()
-    }
-
-    fn forget(&self, topic: &str) {
-        self.0.lock().remove(topic);
-    }
-}
 
 /// When the broker publishes a message; for [`Client::schedule`].
 #[derive(Debug, Clone, PartialEq)]

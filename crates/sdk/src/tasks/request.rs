@@ -7,7 +7,8 @@
 
 use super::proto;
 use crate::message::{millis, now_ms};
-use crate::producer::fresh_name;
+use crate::names::fresh_name;
+use crate::topic_cache::Replies;
 use crate::{Attributes, Client, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
 use danube_core::task::{REPLY_SUBSCRIPTION, attribute};
@@ -16,23 +17,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
 
 /// How long a sign of a responder counts, and the pause between two questions about a request.
 const PROBE: Duration = Duration::from_millis(250);
-
-/// The subscription on a topic of replies, and who waits for which.
-#[derive(Debug)]
-pub(super) struct Replies {
-    waiting: Arc<Mutex<HashMap<String, oneshot::Sender<Message>>>>,
-    reading: AbortHandle,
-}
-
-impl Drop for Replies {
-    fn drop(&mut self) {
-        self.reading.abort();
-    }
-}
 
 /// A place among those who wait, by its correlation id.
 struct Place(Arc<Replies>, String);

@@ -2,8 +2,8 @@
 //!
 //! Law: it runs for as long as its lease is held, through broken connections and restarts of the broker, and no longer.
 
-use crate::consumer::{Lease, Leases, Word};
 use crate::message::millis;
+use crate::session::consumer::{Lease, Leases, Word};
 use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
 use danube_core::task::{CHECKPOINT_LEN_MAX, attribute};

@@ -1,7 +1,7 @@
 //! The queue against a model of a broker that refuses, forgets to answer, and dies.
 
 use super::*;
-use crate::producer::batch::Resolution;
+use crate::session::producer::batch::Resolution;
 use danube_wire::proto::stream::{self as proto, PublishAck, PublishRefusal, Refusal};
 use futures::FutureExt;
 use proptest::prelude::*;

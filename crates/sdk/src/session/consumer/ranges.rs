@@ -2,22 +2,22 @@
 //!
 //! Law: ranges name exactly the deliveries that were added, in as few as their order allows.
 
-pub(super) use danube_wire::proto::stream::Range;
+pub(crate) use danube_wire::proto::stream::Range;
 
 /// Deliveries; one range of them takes no memory of its own.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Ranges {
+pub(crate) struct Ranges {
     last: Option<Range>,
     others: Vec<Range>,
 }
 
 impl Ranges {
-    pub(super) fn one(range: Range) -> Ranges {
+    pub(crate) fn one(range: Range) -> Ranges {
         Ranges { last: Some(range), others: Vec::new() }
     }
 
     /// Adds one range; the next delivery of the same kind makes the last range longer.
-    pub(super) fn push(&mut self, range: Range) {
+    pub(crate) fn push(&mut self, range: Range) {
         match &mut self.last {
             Some(last) if joins(last, &range) => last.count += range.count,
             Some(last) => self.others.push(std::mem::replace(last, range)),
@@ -25,12 +25,12 @@ impl Ranges {
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Range> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Range> {
         self.others.iter().chain(&self.last)
     }
 
     /// Sorted, and joined where they touch.
-    pub(super) fn into_sorted(self) -> Vec<Range> {
+    pub(crate) fn into_sorted(self) -> Vec<Range> {
         let mut ranges = self.others;
         ranges.extend(self.last);
         if ranges.len() < 2 {
@@ -51,7 +51,7 @@ fn joins(last: &Range, next: &Range) -> bool {
 }
 
 /// The first delivery that both name.
-pub(super) fn first_common(one: &Range, other: &Range) -> Option<u64> {
+pub(crate) fn first_common(one: &Range, other: &Range) -> Option<u64> {
     let first = one.first.max(other.first);
     let end = |range: &Range| range.first.saturating_add(u64::from(range.count));
     let is_same = one.attempt == other.attempt && one.epoch == other.epoch;

@@ -23,12 +23,12 @@ use std::sync::Arc;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Message {
-    pub(super) queue: Arc<Queue>,
-    pub(super) epoch: u32,
-    pub(super) is_leased: bool,
-    pub(super) offset: u64,
-    pub(super) attempt: u32,
-    pub(super) record: Record,
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) epoch: u32,
+    pub(crate) is_leased: bool,
+    pub(crate) offset: u64,
+    pub(crate) attempt: u32,
+    pub(crate) record: Record,
 }
 
 impl Message {
@@ -185,7 +185,7 @@ impl Message {
     }
 
     /// The delivery as the wire names it.
-    pub(super) fn range(&self) -> Range {
+    pub(crate) fn range(&self) -> Range {
         Range { first: self.offset, count: 1, attempt: self.attempt, epoch: self.epoch }
     }
 }

@@ -11,8 +11,8 @@
 use super::inbox::{Chunk, Inbox, Room};
 use super::leases::Leases;
 use super::member::Member;
-use crate::cluster::{Cluster, Route, is_pattern};
 use crate::error::{Error, Trouble};
+use crate::session::cluster::{Cluster, Route, is_pattern};
 use danube_core::FaultKind;
 use danube_wire::proto::stream::{Credit, Left, OpenConsumer};
 use futures::StreamExt;
@@ -25,14 +25,14 @@ use tokio::sync::{Notify, oneshot};
 
 /// What a consumer is to be.
 #[derive(Debug)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Its number in a session is put in by each member.
-    pub(super) open: OpenConsumer,
-    pub(super) credit: Credit,
+    pub(crate) open: OpenConsumer,
+    pub(crate) credit: Credit,
     /// How long acks wait for others.
-    pub(super) ack_linger: Duration,
+    pub(crate) ack_linger: Duration,
     /// Where deliveries go, if it is a worker.
-    pub(super) leases: Option<Arc<Leases>>,
+    pub(crate) leases: Option<Arc<Leases>>,
 }
 
 /// See the module documentation.
@@ -104,7 +104,7 @@ impl State {
 
 impl Crew {
     /// A consumer of `topics`, and for each of them how the first try to join went.
-    pub(super) fn new(
+    pub(crate) fn new(
         cluster: &Arc<Cluster>,
         spec: Spec,
         topics: impl IntoIterator<Item = String>,
@@ -124,52 +124,52 @@ impl Crew {
         (Arc::new(Crew { spec, cluster, inbox, state, changed }), firsts)
     }
 
-    pub(super) fn inbox(&self) -> &Inbox {
+    pub(crate) fn inbox(&self) -> &Inbox {
         &self.inbox
     }
 
-    pub(super) fn open(&self, consumer: u32) -> OpenConsumer {
+    pub(crate) fn open(&self, consumer: u32) -> OpenConsumer {
         OpenConsumer { consumer, ..self.spec.open.clone() }
     }
 
-    pub(super) fn leases(&self) -> Option<&Arc<Leases>> {
+    pub(crate) fn leases(&self) -> Option<&Arc<Leases>> {
         self.spec.leases.as_ref()
     }
 
-    pub(super) fn credit(&self) -> Credit {
+    pub(crate) fn credit(&self) -> Credit {
         self.spec.credit
     }
 
-    pub(super) fn ack_linger(&self) -> Duration {
+    pub(crate) fn ack_linger(&self) -> Duration {
         self.spec.ack_linger
     }
 
     /// How long any answer may take.
-    pub(super) fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.cluster.options.call_timeout
     }
 
     /// What this is on `topic`, for errors.
-    pub(super) fn who(&self, topic: &str) -> String {
+    pub(crate) fn who(&self, topic: &str) -> String {
         let OpenConsumer { consumer_name, subscription, .. } = &self.spec.open;
         format!("consumer `{consumer_name}` of subscription `{subscription}` on topic `{topic}`")
     }
 
     /// Whether this much room should be told to the broker.
-    pub(super) fn is_worth_telling(&self, room: Room) -> bool {
+    pub(crate) fn is_worth_telling(&self, room: Room) -> bool {
         let Credit { messages, bytes, .. } = self.spec.credit;
         let enough = if self.spec.leases.is_some() { 1 } else { messages.div_ceil(4) };
         room.messages >= enough || room.bytes >= bytes / 4
     }
 
     /// The application is done: what it holds goes back.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state.lock().is_closing = true;
         self.changed.notify_one();
     }
 
     /// Takes in what a topic has for the consumer.
-    pub(super) fn receive(&self, chunk: Chunk) {
+    pub(crate) fn receive(&self, chunk: Chunk) {
         let extend_at = chunk.extend_at();
         let state = self.state.lock();
         let (is_closing, is_sooner) =
@@ -183,7 +183,7 @@ impl Crew {
         }
     }
 
-    pub(super) fn joined(&self, member: &Member, topic: &str) {
+    pub(crate) fn joined(&self, member: &Member, topic: &str) {
         let mut state = self.state.lock();
         if !state.topics.contains_key(topic) {
             // A pattern named it, and the broker is not done with that.
@@ -208,7 +208,7 @@ impl Crew {
         }
     }
 
-    pub(super) fn left(&self, member: &Member, left: Left) {
+    pub(crate) fn left(&self, member: &Member, left: Left) {
         let (why, ms) = (left.why(), left.retry_after_ms);
         let trouble = Trouble::from_refusal(&self.who(&left.topic), why, left.reason, ms);
         let mut state = self.state.lock();
@@ -228,7 +228,7 @@ impl Crew {
     }
 
     /// A member has been closed, or its session has ended.
-    pub(super) fn member_is_gone(&self, member: &Member, trouble: Option<&Trouble>) {
+    pub(crate) fn member_is_gone(&self, member: &Member, trouble: Option<&Trouble>) {
         self.inbox.forget(|queue| queue.is_of(member));
         let mut state = self.state.lock();
         state.members.retain(|(_, known)| !std::ptr::eq(&**known, member));
@@ -302,7 +302,7 @@ impl Crew {
     }
 
     /// Keeps the consumer with its topics until it is closed, or all of them are over.
-    pub(super) async fn run(self: Arc<Crew>) {
+    pub(crate) async fn run(self: Arc<Crew>) {
         let mut lookups = FuturesUnordered::new();
         while let Some(next) = self.look(Instant::now(), |topic| {
             let cluster = Arc::clone(&self.cluster);

@@ -7,9 +7,9 @@
 //! limit.
 
 use super::{Lane, Session};
-use crate::cluster::Cluster;
 use crate::error::{Error, Trouble};
-use crate::producer::queue::Next;
+use crate::session::cluster::Cluster;
+use crate::session::producer::queue::Next;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 impl Lane {
     /// Keeps the producer attached until it is closed or over. `opened` learns how the first
     /// attach went.
-    pub(in crate::producer) async fn run(
+    pub(crate) async fn run(
         self: Arc<Lane>,
         cluster: Arc<Cluster>,
         opened: oneshot::Sender<Result<(), Error>>,

@@ -10,8 +10,8 @@ use super::batch::Budget;
 use super::queue::{Limits, Next, Queue};
 use super::receipt::{BatchState, Receipt, Receipts};
 use crate::error::{Error, Trouble};
-use crate::link::{Haste, Link, Speaker};
 use crate::message::NewMessage;
+use crate::session::link::{Haste, Link, Speaker};
 use danube_core::prefetch::Lines;
 use danube_wire::proto::stream::{
     CloseProducer, Delivery, OpenProducer, ProducerOpened, PublishAck, PublishRefusal,
@@ -26,12 +26,12 @@ use tokio::sync::Notify;
 
 /// What a producer wants to be.
 #[derive(Debug, Clone)]
-pub(super) struct Spec {
-    pub(super) topic: Arc<str>,
-    pub(super) name: String,
-    pub(super) exclusive: bool,
-    pub(super) delivery: Delivery,
-    pub(super) schema: Option<SchemaReference>,
+pub(crate) struct Spec {
+    pub(crate) topic: Arc<str>,
+    pub(crate) name: String,
+    pub(crate) exclusive: bool,
+    pub(crate) delivery: Delivery,
+    pub(crate) schema: Option<SchemaReference>,
 }
 
 /// See the module documentation.
@@ -101,7 +101,7 @@ impl Inner {
 }
 
 impl Lane {
-    pub(super) fn new(spec: Spec, limits: Limits) -> Arc<Lane> {
+    pub(crate) fn new(spec: Spec, limits: Limits) -> Arc<Lane> {
         let who = format!("producer `{}` on topic `{}`", spec.name, spec.topic);
         let timeout = limits.timeout;
         let queue = Queue::new(who.clone(), Arc::clone(&spec.topic), limits);
@@ -119,12 +119,12 @@ impl Lane {
     }
 
     /// What the broker wanted a person to know when the producer was attached last.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         self.inner.lock().queue.warning().map(str::to_owned)
     }
 
     /// Id and version of the schema that the broker named when the producer was attached last.
-    pub(super) fn schema(&self) -> Option<(u64, u32)> {
+    pub(crate) fn schema(&self) -> Option<(u64, u32)> {
         self.inner.lock().queue.schema()
     }
 
@@ -139,7 +139,7 @@ impl Lane {
     }
 
     /// The longest that anything takes.
-    pub(super) fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
@@ -147,7 +147,7 @@ impl Lane {
     ///
     /// # Errors
     /// The message is too large, the producer is over, or there was no room in time.
-    pub(super) async fn put(self: &Arc<Lane>, message: &Message<'_>) -> Result<Receipt, Error> {
+    pub(crate) async fn put(self: &Arc<Lane>, message: &Message<'_>) -> Result<Receipt, Error> {
         if let Some(receipt) = self.try_put(message)? {
             return Ok(receipt);
         }
@@ -178,7 +178,7 @@ impl Lane {
     ///
     /// # Errors
     /// As [`put`](Self::put); those before the one that is refused are added.
-    pub(super) async fn put_all(
+    pub(crate) async fn put_all(
         self: &Arc<Lane>,
         mut messages: &[NewMessage],
         now_ms: u64,
@@ -228,7 +228,7 @@ impl Lane {
     }
 
     /// All batches that are not answered; what waits is sent without lingering.
-    pub(super) fn flush(self: &Arc<Lane>) -> Vec<Arc<BatchState>> {
+    pub(crate) fn flush(self: &Arc<Lane>) -> Vec<Arc<BatchState>> {
         let mut inner = self.inner.lock();
         let batches = inner.queue.flush();
         let outbox = inner.mark(self, Instant::now);
@@ -238,7 +238,7 @@ impl Lane {
     }
 
     /// The application needs it no more: it is closed once everything is answered.
-    pub(super) fn release(self: &Arc<Lane>) {
+    pub(crate) fn release(self: &Arc<Lane>) {
         let mut inner = self.inner.lock();
         inner.is_released = true;
         inner.queue.flush();

@@ -38,12 +38,12 @@ const RESEND_PAUSE_MIN: Duration = Duration::from_millis(5);
 
 /// How batches are made.
 #[derive(Debug, Clone)]
-pub(super) struct Limits {
-    pub(super) batch_messages_max: u32,
-    pub(super) batch_bytes_max: usize,
-    pub(super) linger: Duration,
+pub(crate) struct Limits {
+    pub(crate) batch_messages_max: u32,
+    pub(crate) batch_bytes_max: usize,
+    pub(crate) linger: Duration,
     /// From the call that publishes to the answer.
-    pub(super) timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// What the broker lets a producer have under way.

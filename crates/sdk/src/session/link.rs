@@ -11,10 +11,10 @@ mod pace;
 
 pub(crate) use pace::Haste;
 
-use crate::cluster::{Cluster, Route};
-use crate::consumer::{Member, Queue};
 use crate::error::{Error, Trouble};
-use crate::producer::{Budget, Lane};
+use crate::session::cluster::{Cluster, Route};
+use crate::session::consumer::{Member, Queue};
+use crate::session::producer::{Budget, Lane};
 use danube_core::prefetch::Lines;
 use danube_wire::stream::{self, BrokerFrame, ClientFrame};
 use futures::Stream;

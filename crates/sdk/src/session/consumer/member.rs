@@ -13,8 +13,8 @@ use super::inbox::{Chunk, Room};
 use super::ranges::{Range, Ranges};
 use super::settle::{Answer, Answering, Outcome, Ticket};
 use crate::error::Trouble;
-use crate::link::{ByNumber, Haste, Link, Speaker};
 use crate::message::millis;
+use crate::session::link::{ByNumber, Haste, Link, Speaker};
 use danube_wire::proto::stream::{
     CloseConsumer, Credit, Extension, Join, Joined, Left, Nack, Settle, Settled,
 };
@@ -304,7 +304,7 @@ impl Queue {
         self.number
     }
 
-    pub(super) fn topic(&self) -> &Arc<str> {
+    pub(crate) fn topic(&self) -> &Arc<str> {
         &self.topic
     }
 
@@ -392,7 +392,7 @@ impl Queue {
         Ticket::new(Arc::clone(&self.topic), deliveries, answering)
     }
 
-    pub(super) fn ack(&self, deliveries: Ranges) -> Ticket {
+    pub(crate) fn ack(&self, deliveries: Ranges) -> Ticket {
         let acked = deliveries.iter().map(|range| u64::from(range.count)).sum();
         self.ask(deliveries, self.member.crew.ack_linger(), acked, |sheet, deliveries| {
             deliveries.iter().for_each(|range| sheet.acks.push(*range));
@@ -404,12 +404,12 @@ impl Queue {
         self.ask(of, Duration::ZERO, 0, |sheet, _| add(&mut sheet.rest))
     }
 
-    pub(super) fn nack(&self, range: Range, delay: Duration, reason: String) -> Ticket {
+    pub(crate) fn nack(&self, range: Range, delay: Duration, reason: String) -> Ticket {
         let nack = Nack { range: Some(range), delay_ms: millis(delay), reason };
         self.say(Ranges::one(range), |settle| settle.nacks.push(nack))
     }
 
-    pub(super) fn extend(&self, range: Range, by: Duration) -> Ticket {
+    pub(crate) fn extend(&self, range: Range, by: Duration) -> Ticket {
         let extension = Extension { range: Some(range), by_ms: millis(by) };
         self.say(Ranges::one(range), |settle| settle.extensions.push(extension))
     }

@@ -5,8 +5,8 @@
 
 use super::{Hold, Next, Queue, RESEND_PAUSE_MIN};
 use crate::error::{Error, Trouble};
-use crate::producer::batch::Pending;
-use crate::producer::receipt::Outcome;
+use crate::session::producer::batch::Pending;
+use crate::session::producer::receipt::Outcome;
 use danube_core::FaultKind;
 use danube_wire::proto::stream::{PublishAck, PublishRefusal, Refusal};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 impl Queue {
     /// Messages are stored.
-    pub(in crate::producer) fn acked(&mut self, ack: &PublishAck) {
+    pub(in crate::session::producer) fn acked(&mut self, ack: &PublishAck) {
         let place = Arc::clone(&self.place);
         self.refusal = None;
         self.resolve(ack.first_sequence, ack.count, |sequence| {
@@ -24,7 +24,11 @@ impl Queue {
     }
 
     /// Messages are not stored.
-    pub(in crate::producer) fn refused(&mut self, refusal: PublishRefusal, now: Instant) -> Next {
+    pub(in crate::session::producer) fn refused(
+        &mut self,
+        refusal: PublishRefusal,
+        now: Instant,
+    ) -> Next {
         let after = Duration::from_millis(refusal.retry_after_ms).max(RESEND_PAUSE_MIN);
         match refusal.refusal() {
             Refusal::Invalid => {

@@ -24,7 +24,7 @@ pub(super) enum Outcome {
 
 /// What is known of the messages of one batch.
 #[derive(Debug, Default)]
-pub(super) struct BatchState(Mutex<Known>);
+pub(crate) struct BatchState(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -88,7 +88,7 @@ impl BatchState {
     ///
     /// # Errors
     /// Why one of them failed.
-    pub(super) async fn all(&self) -> Result<(), Error> {
+    pub(crate) async fn all(&self) -> Result<(), Error> {
         let mut slot = usize::MAX;
         std::future::poll_fn(|context| {
             let mut known = self.0.lock();

@@ -7,8 +7,8 @@
 
 use crate::connection::Options;
 use crate::error::Error;
-use crate::link::Link;
-use crate::schema;
+use crate::session::link::Link;
+use crate::session::schema_cache::Known;
 use danube_wire::connect::Channel;
 use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;
@@ -43,7 +43,7 @@ pub(crate) struct Cluster {
     alone: Mutex<Option<Route>>,
     channels: Mutex<HashMap<String, Channel>>,
     links: Mutex<HashMap<Route, Arc<Link>>>,
-    pub(crate) schemas: schema::Known,
+    pub(crate) schemas: Known,
 }
 
 /// The broker that serves one topic partition.
@@ -76,7 +76,7 @@ fn is_no_answer(status: &Status) -> bool {
 impl Cluster {
     pub(crate) fn new(url: String, options: Options) -> Cluster {
         let (others, alone, channels, links) = Default::default();
-        Cluster { url, options, others, alone, channels, links, schemas: schema::Known::default() }
+        Cluster { url, options, others, alone, channels, links, schemas: Known::default() }
     }
 
     /// The service address.

@@ -20,7 +20,7 @@ const EXTENDED_AFTER: u32 = 3;
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct Inbox(Mutex<State>);
+pub(crate) struct Inbox(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -105,7 +105,7 @@ impl Inbox {
     }
 
     /// Takes the next message; `None` when there will be none any more.
-    pub(super) fn poll_next(
+    pub(crate) fn poll_next(
         &self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Message, Error>>> {
@@ -124,7 +124,7 @@ impl Inbox {
     }
 
     /// Takes up to `max` messages that are here.
-    pub(super) fn take_ready(&self, max: usize, into: &mut Vec<Message>) {
+    pub(crate) fn take_ready(&self, max: usize, into: &mut Vec<Message>) {
         while into.len() < max {
             let mut state = self.0.lock();
             // An error waits for its turn.

@@ -3,9 +3,9 @@
 use super::crew::{Crew, Spec};
 use super::member::{Member, Queue};
 use super::ranges::Ranges;
-use crate::cluster::{Cluster, Route};
 use crate::connection::Options;
-use crate::link::Link;
+use crate::session::cluster::{Cluster, Route};
+use crate::session::link::Link;
 use bytes::{Bytes, BytesMut};
 use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::{Credit, Joined, OpenConsumer, Settled};

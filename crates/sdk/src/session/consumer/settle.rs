@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// What became of one settlement.
 #[derive(Debug, Clone)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// The broker's answer.
     Settled(Arc<Settled>),
     /// The queue ended before it came, and the deliveries with it.
@@ -25,7 +25,7 @@ pub(super) enum Outcome {
 
 /// The answer to one settlement, shared by all who asked for something in it.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(crate) struct Answer {
     waiting: Mutex<Waiting>,
     /// Whoever sends it.
     member: Weak<Member>,
@@ -40,11 +40,11 @@ struct Waiting {
 }
 
 impl Answer {
-    pub(super) fn new(member: Weak<Member>) -> Answer {
+    pub(crate) fn new(member: Weak<Member>) -> Answer {
         Answer { waiting: Mutex::default(), member }
     }
 
-    pub(super) fn tell(&self, outcome: Outcome) {
+    pub(crate) fn tell(&self, outcome: Outcome) {
         let mut waiting = self.waiting.lock();
         waiting.outcome.get_or_insert(outcome);
         let wakers = std::mem::take(&mut waiting.wakers);
@@ -75,16 +75,16 @@ impl Answer {
 
 /// Deliveries of one topic and the answer about them.
 #[derive(Debug)]
-pub(super) struct Ticket {
-    pub(super) topic: Arc<str>,
-    pub(super) deliveries: Ranges,
-    pub(super) answer: Answering,
+pub(crate) struct Ticket {
+    pub(crate) topic: Arc<str>,
+    pub(crate) deliveries: Ranges,
+    pub(crate) answer: Answering,
     slot: usize,
 }
 
 /// Where an answer comes from.
 #[derive(Debug)]
-pub(super) enum Answering {
+pub(crate) enum Answering {
     /// From the broker.
     Asked(Arc<Answer>),
     /// From here: there is nothing to ask.
@@ -92,7 +92,7 @@ pub(super) enum Answering {
 }
 
 impl Ticket {
-    pub(super) fn new(topic: Arc<str>, deliveries: Ranges, answer: Answering) -> Ticket {
+    pub(crate) fn new(topic: Arc<str>, deliveries: Ranges, answer: Answering) -> Ticket {
         Ticket { topic, deliveries, answer, slot: usize::MAX }
     }
 
@@ -149,8 +149,8 @@ impl Ticket {
 /// ```
 #[derive(Debug)]
 pub struct Ack {
-    pub(super) first: Option<Ticket>,
-    pub(super) others: Vec<Ticket>,
+    pub(crate) first: Option<Ticket>,
+    pub(crate) others: Vec<Ticket>,
 }
 
 impl Future for Ack {
@@ -183,7 +183,7 @@ impl Future for Ack {
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Extension(pub(super) Ticket);
+pub struct Extension(pub(crate) Ticket);
 
 impl Future for Extension {
     type Output = Result<Option<Duration>, Error>;

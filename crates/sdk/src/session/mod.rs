@@ -1,0 +1,11 @@
+//! The connection machinery below the public `Producer` and `Consumer`.
+//!
+//! A client has one streaming session with each broker, which carries the traffic of all its
+//! producers and consumers. The session pulls outgoing data from their state and routes responses
+//! back to it, so these modules form one unit.
+
+pub(crate) mod cluster;
+pub(crate) mod consumer;
+pub(crate) mod link;
+pub(crate) mod producer;
+mod schema_cache;

@@ -1,0 +1,66 @@
+//! Fetches schemas from the registry and caches them. A schema version is immutable, so a cached
+//! entry never becomes stale.
+
+use crate::error::Error;
+use crate::schema::Schema;
+use crate::session::cluster::Cluster;
+use danube_wire::proto::stream::GetSchemaRequest;
+use danube_wire::proto::stream::get_schema_request::Which;
+use danube_wire::proto::stream::schemas_client::SchemasClient;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Versions that are remembered; beyond them all are forgotten and fetched again.
+const KNOWN_MAX: usize = 4_096;
+
+/// The versions that were fetched.
+#[derive(Debug, Default)]
+pub(crate) struct Known(Mutex<HashMap<(u64, u32), Arc<Schema>>>);
+
+impl Cluster {
+    /// Version `version` of the schema `id`, fetched when it is not known yet.
+    pub(crate) async fn schema(&self, id: u64, version: u32) -> Result<Arc<Schema>, Error> {
+        if let Some(schema) = self.schemas.0.lock().get(&(id, version)) {
+            return Ok(Arc::clone(schema));
+        }
+        self.fetch_schema(Which::SchemaId(id), Some(version)).await
+    }
+
+    /// The latest version of the schema `id`.
+    pub(crate) async fn latest_schema(&self, id: u64) -> Result<Arc<Schema>, Error> {
+        self.fetch_schema(Which::SchemaId(id), None).await
+    }
+
+    /// A version of `subject`, the latest when none is named.
+    pub(crate) async fn schema_of_subject(
+        &self,
+        subject: &str,
+        version: Option<u32>,
+    ) -> Result<Arc<Schema>, Error> {
+        self.fetch_schema(Which::Subject(subject.to_owned()), version).await
+    }
+
+    async fn fetch_schema(&self, which: Which, version: Option<u32>) -> Result<Arc<Schema>, Error> {
+        let which_text = match &which {
+            Which::SchemaId(id) => format!("schema `{id}`"),
+            Which::Subject(subject) => format!("schema subject `{subject}`"),
+        };
+        let channel = self.channel(self.url()).await?;
+        let request = GetSchemaRequest { which: Some(which), version };
+        let mut schemas = SchemasClient::new(channel);
+        let answer = self.options.call(schemas.get_schema(request)).await;
+        let found = answer.map_err(|status| {
+            let version =
+                version.map_or("the latest version".to_owned(), |n| format!("version {n}"));
+            Error::from_status(self.url(), &format!("{version} of {which_text}"), &status)
+        })?;
+        let schema = Arc::new(Schema::of(found));
+        let mut known = self.schemas.0.lock();
+        if known.len() >= KNOWN_MAX {
+            known.clear();
+        }
+        known.insert((schema.id(), schema.version()), Arc::clone(&schema));
+        Ok(schema)
+    }
+}
