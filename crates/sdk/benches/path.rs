@@ -1,7 +1,8 @@
-//! What a message costs in this library alone: time and allocations, without a network.
+//! Measures the time and allocations per message of the publish and receive paths, without a
+//! network.
 //!
-//! `cargo bench -p danube-sdk` prints a line per path. Times are of one thread; they are the best of
-//! several rounds, since whatever else runs on a machine only ever makes them longer.
+//! `cargo bench -p danube-sdk` prints one line per path. Times are single-threaded and the best of
+//! several rounds, because background load can only increase them.
 
 use bytes::Bytes;
 use danube_sdk::measured::{Publishing, Receiving};
@@ -12,9 +13,9 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Messages of a round.
+/// Number of messages per round.
 const MESSAGES: u32 = 100_000;
-/// Rounds of which the best counts.
+/// Number of rounds. The fastest is reported.
 const ROUNDS: u32 = 10;
 
 fn main() {

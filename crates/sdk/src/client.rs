@@ -1,4 +1,4 @@
-//! A client: where the brokers are, and what everything opened through it shares.
+//! The client and its builder: the entry point for producers, consumers and schema lookups.
 
 use crate::connection::Options;
 use crate::consumer::ConsumerBuilder;
@@ -12,7 +12,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The way to a broker, or to a cluster of them. Cheap to clone; all clones share connections.
+/// A client of one broker or of a cluster. Cloning is cheap, and all clones share their
+/// connections.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), danube_sdk::Error> {
@@ -30,10 +31,10 @@ pub struct Client {
     pub(crate) opened: Arc<Opened>,
 }
 
-/// Credentials and time limits of a client; made with [`Client::builder`].
+/// Configures the credentials and timeouts of a client. Created by [`Client::builder`].
 ///
-/// An address with `https://`, and one without a scheme when there are credentials, is connected to by
-/// TLS. Credentials are not sent to `http://`, unless that is this machine.
+/// The client uses TLS for an `https://` address, and for an address without a scheme if
+/// credentials are set. It sends credentials over `http://` only to the local machine.
 ///
 /// ```no_run
 /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -49,18 +50,18 @@ pub struct Client {
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "nothing happens before `build`"]
+#[must_use = "a builder does nothing until `build` is called"]
 pub struct ClientBuilder {
     url: String,
     options: Options,
 }
 
 impl Client {
-    /// Connects to a broker without credentials and with the default time limits; `http://` may be left
-    /// out.
+    /// Connects to a broker with the default timeouts and no credentials. The `http://` prefix is
+    /// optional.
     ///
     /// # Errors
-    /// [`Error::Address`], [`Error::Unreachable`] and [`Error::Untrusted`].
+    /// Returns [`Error::Address`], [`Error::Unreachable`] or [`Error::Untrusted`].
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), danube_sdk::Error> {
@@ -72,10 +73,11 @@ impl Client {
         Client::builder(url).connect().await
     }
 
-    /// One version of a schema, from the registry or from memory; the latest when none is named.
+    /// Returns a version of the schema with the given id, or the latest version if `version` is
+    /// `None`. A specific version is cached after the first fetch.
     ///
     /// # Errors
-    /// What the registry said, or that it cannot be reached.
+    /// Fails if the schema registry rejects the request or is unreachable.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -95,10 +97,11 @@ impl Client {
         }
     }
 
-    /// A version of a schema subject, the latest when none is named, from the registry.
+    /// Fetches a version of a schema subject from the registry, or the latest version if `version`
+    /// is `None`.
     ///
     /// # Errors
-    /// What the registry said, or that it cannot be reached.
+    /// Fails if the schema registry rejects the request or is unreachable.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -115,16 +118,16 @@ impl Client {
         self.cluster.schema_of_subject(subject, version).await
     }
 
-    /// Connects with the default settings of this library and returns the plain channel.
+    /// Opens a plain tonic channel with this library's default connection settings.
     ///
     /// # Errors
-    /// As [`connect`](Self::connect).
+    /// See [`connect`](Self::connect).
     #[doc(hidden)]
     pub async fn raw_channel(url: &str) -> Result<tonic::transport::Channel, Error> {
         Ok(Options::default().connector.connect_plain(url).await?)
     }
 
-    /// Begins a client with credentials or time limits of its own.
+    /// Returns a builder for a client with custom credentials or timeouts.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), danube_sdk::Error> {
@@ -136,7 +139,7 @@ impl Client {
         ClientBuilder { url: url.into(), options: Options::default() }
     }
 
-    /// Begins a producer on `topic`, such as `/default/orders`.
+    /// Returns a builder for a producer on `topic`, such as `/default/orders`.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -148,8 +151,10 @@ impl Client {
         ProducerBuilder::new(Arc::clone(&self.cluster), topic)
     }
 
-    /// Begins a consumer of `subscription` on `topic`, or on every topic that a pattern such as
-    /// `/tenants/*/jobs` or `/agents/**` names, now and later.
+    /// Returns a builder for a consumer of `subscription` on `topic`.
+    ///
+    /// `topic` may be a pattern such as `/tenants/*/jobs` or `/agents/**`, which also matches
+    /// topics that are created later.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -161,11 +166,11 @@ impl Client {
         ConsumerBuilder::new(Arc::clone(&self.cluster), topic, subscription)
     }
 
-    /// The partitions of `topic`, by index; the topic itself when it is plain, nothing when no
-    /// broker knows it.
+    /// Returns the partition names of `topic` in index order. The result is the topic's own name if
+    /// it is not partitioned, and empty if it does not exist.
     ///
     /// # Errors
-    /// What the broker said, or that it cannot be reached.
+    /// Fails if the broker rejects the lookup or is unreachable.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -181,15 +186,15 @@ impl Client {
 }
 
 impl ClientBuilder {
-    /// The certificates, as PEM, of the authorities that a broker's must come from (default: those that
-    /// the system trusts). A broker that made its own certificate keeps them in `tls/ca.pem` of its data
-    /// directory.
+    /// Sets the PEM-encoded CA certificates that verify the broker's certificate. The default is
+    /// the system trust store. A broker that generated its own certificate stores the CA in
+    /// `tls/ca.pem` in its data directory.
     pub fn ca(mut self, pem: impl Into<Vec<u8>>) -> ClientBuilder {
         self.options.connector.credentials.ca = Some(pem.into());
         self
     }
 
-    /// The client's own certificate and its key, as PEM, for brokers that ask for one.
+    /// Sets the PEM-encoded client certificate and private key for mutual TLS.
     pub fn identity(
         mut self,
         certificate: impl Into<Vec<u8>>,
@@ -199,14 +204,16 @@ impl ClientBuilder {
         self
     }
 
-    /// Who this client is, shown with each call.
+    /// Sets the authentication token that is sent with every call.
     pub fn token(mut self, token: impl Into<String>) -> ClientBuilder {
         self.options.connector.credentials.token = Some(Token::fixed(token));
         self
     }
 
-    /// As [`token`](Self::token), for one that something renews. `read` is asked before each call and
-    /// each session, so it should be quick; while it fails, the client goes on trying.
+    /// Sets a callback that supplies the authentication token, for tokens that are rotated.
+    ///
+    /// `read` runs before every call and every session, so it should be fast. The client keeps
+    /// retrying while it fails.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), danube_sdk::Error> {
@@ -225,43 +232,44 @@ impl ClientBuilder {
         self
     }
 
-    /// How long making a connection may take (default 5 s).
+    /// Sets the timeout for establishing a connection (default 5 s).
     pub fn connect_timeout(mut self, limit: Duration) -> ClientBuilder {
         self.options.connector.connect_timeout = limit;
         self
     }
 
-    /// How long any call may take, and a message from its publish to its answer (default 30 s).
-    /// Broken connections are mended meanwhile.
+    /// Sets the timeout for each call, and for each publish until the broker acknowledges it
+    /// (default 30 s). The client reconnects automatically within this time.
     pub fn call_timeout(mut self, limit: Duration) -> ClientBuilder {
         self.options.call_timeout = limit;
         self
     }
 
-    /// How often an idle connection is probed (default 2 s); one that does not answer within 10 s is left.
+    /// Sets the keepalive interval for idle connections (default 2 s). A connection is dropped if a
+    /// keepalive ping gets no response within 10 s.
     pub fn keep_alive(mut self, interval: Duration) -> ClientBuilder {
         self.options.connector.keep_alive = interval;
         self
     }
 
-    /// The pause after the first failure in a row, and the longest that doubling makes of it
-    /// (defaults 50 ms and 2 s).
+    /// Sets the initial and the maximum retry backoff (defaults 50 ms and 2 s). The backoff doubles
+    /// with each consecutive failure.
     pub fn retry_pauses(mut self, first: Duration, max: Duration) -> ClientBuilder {
         (self.options.pause_first, self.options.pause_max) = (first, max);
         self
     }
 
-    /// All of the above at once, for tools that have them from their flags.
+    /// Sets the CA, client certificate and token together, for tools that read them from flags.
     #[doc(hidden)]
     pub fn credentials(mut self, credentials: Credentials) -> ClientBuilder {
         self.options.connector.credentials = credentials;
         self
     }
 
-    /// Makes the client and connects.
+    /// Builds the client and connects to the broker.
     ///
     /// # Errors
-    /// As [`Client::connect`], and [`Error::Credentials`].
+    /// Returns [`Error::Credentials`], or any error of [`Client::connect`].
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), danube_sdk::Error> {
@@ -275,10 +283,10 @@ impl ClientBuilder {
         Ok(client)
     }
 
-    /// Makes the client; it connects when something needs a connection.
+    /// Builds the client without connecting. The client connects on first use.
     ///
     /// # Errors
-    /// [`Error::Address`] and [`Error::Credentials`].
+    /// Returns [`Error::Address`] or [`Error::Credentials`].
     ///
     /// ```no_run
     /// # fn example() -> Result<(), danube_sdk::Error> {

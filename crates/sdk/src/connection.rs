@@ -1,29 +1,27 @@
-//! How a client connects and how long it waits for what.
-//!
-//! Law: nothing here waits longer than the limits of [`Options`].
+//! Connection settings, call timeouts and retry backoff.
 
 use danube_wire::connect::Connector;
 use std::future::Future;
 use std::time::Duration;
 use tonic::{Response, Status};
 
-/// What a client calls itself, for those who ask a broker who is connected.
+/// Client name and version that brokers show in their list of connections.
 const CLIENT: &str = concat!("danube-sdk/", env!("CARGO_PKG_VERSION"));
 
-/// How a client connects, and its time limits.
+/// Connection settings and timeouts of a client.
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
-    /// The way to brokers.
     pub(crate) connector: Connector,
-    /// Longest wait for an answer.
+    /// Maximum time to wait for a response.
     pub(crate) call_timeout: Duration,
-    /// The pause after the first failure in a row; it doubles with each further one.
+    /// Backoff after the first failure. It doubles with each consecutive failure.
     pub(crate) pause_first: Duration,
-    /// The longest pause.
+    /// Upper bound of the retry backoff.
     pub(crate) pause_max: Duration,
 }
 
-/// A machine that is silent is left after this and the time for an answer: well before a publish gives up.
+/// Keepalive interval. An unresponsive broker is dropped after this interval plus the ping timeout,
+/// well before a publish times out.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 impl Default for Options {
@@ -38,25 +36,26 @@ impl Default for Options {
 }
 
 impl Options {
-    /// How long to wait after failure number `failures` in a row, counted from 1.
+    /// Returns the backoff after `failures` consecutive failures, counted from 1.
     pub(crate) fn pause(&self, failures: u32) -> Duration {
         let doubled = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
         self.pause_first.saturating_mul(doubled).min(self.pause_max)
     }
 
-    /// Waits for `call`, but not longer than the limit.
+    /// Awaits an RPC for at most the call timeout.
     ///
     /// # Errors
-    /// The status of the server, or DEADLINE_EXCEEDED.
+    /// Returns the server's status, or `DEADLINE_EXCEEDED` on timeout.
     pub(crate) async fn call<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Status> {
         match tokio::time::timeout(self.call_timeout, call).await {
             Ok(answer) => answer.map(Response::into_inner),
-            Err(_) => {
-                Err(Status::deadline_exceeded(format!("no answer within {:?}", self.call_timeout)))
-            }
+            Err(_) => Err(Status::deadline_exceeded(format!(
+                "no response within {:?}",
+                self.call_timeout
+            ))),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The one error of this library.
+//! The library's error type, and the classification of failures as transient or fatal.
 //!
-//! Law: every error says what failed, on which topic or address, why, and what to do next; one
-//! value may be handed to many waiters, so it can be cloned.
+//! An error names the operation, the topic or address, the cause and the remedy. It is `Clone`
+//! because one failure may be reported to many waiters.
 
 use danube_core::FaultKind;
 use danube_wire::connect::{Cause, ConnectError};
@@ -11,134 +11,142 @@ use std::error::Error as _;
 use std::time::Duration;
 use tonic::Status;
 
-/// Why something could not be done.
+/// An error returned by this library.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The address of the broker cannot be one, or not with these credentials.
+    /// The broker address is malformed, or cannot be used with the configured credentials.
     #[error("address `{address}` {why}")]
     Address {
-        /// As it was given.
+        /// The address that the caller supplied.
         address: String,
-        /// What is wrong with it, and what to write.
+        /// What is wrong with the address, and how to correct it.
         why: &'static str,
     },
-    /// A certificate or its key cannot be used.
+    /// A certificate or private key is invalid.
     #[error("{why}")]
     Credentials {
-        /// Which, and what is wrong with it.
+        /// Which certificate or key is invalid, and why.
         why: String,
     },
-    /// Somebody answers, but the two sides do not trust or understand each other.
+    /// The server is reachable, but a secure connection could not be established.
     #[error("no secure connection to `{url}`: {why}")]
     Untrusted {
-        /// Where the broker is.
+        /// The broker's URL.
         url: String,
-        /// Why, and what to do.
+        /// The cause, and how to fix it.
         why: String,
     },
-    /// Nobody answers, or the connection broke and could not be made again in time.
-    #[error("no broker answers at `{url}`: {why}; check that it runs, then try again")]
+    /// The broker is unreachable, or the connection broke and could not be re-established in time.
+    #[error("cannot reach a broker at `{url}`: {why}; check that it is running, then try again")]
     Unreachable {
-        /// Where a broker was looked for.
+        /// The URL that the client tried.
         url: String,
-        /// What the system said.
+        /// The underlying network error.
         why: String,
     },
-    /// An answer did not come within the time limit of a call.
-    #[error("{doing}: no answer within {after:?}; the broker is busy or away, try again later")]
+    /// The broker did not respond within the timeout.
+    #[error(
+        "{doing}: timed out after {after:?}; the broker is busy or unreachable, try again later"
+    )]
     Timeout {
-        /// What was waited for.
+        /// The operation that timed out.
         doing: String,
-        /// The time limit.
+        /// The timeout that elapsed.
         after: Duration,
     },
-    /// The broker said no; `kind` says what to do about it.
+    /// The broker, or this library on its behalf, rejected the operation.
     #[error("{doing}: {reason}")]
     Refused {
-        /// Sorted by what the caller should do.
+        /// The error category, which tells the caller whether to retry or to change the request.
         kind: FaultKind,
-        /// What was refused.
+        /// The operation that was rejected.
         doing: String,
-        /// The broker's sentence.
+        /// The reason for the rejection.
         reason: String,
     },
-    /// Somebody else opened a producer or consumer of the same name, so this one is over.
+    /// Another producer or consumer with the same name took over, so this one is permanently
+    /// closed.
     #[error(
-        "{who} was taken over: {reason}; this one is closed for good, give each its own name or \
-         let only one of them run"
+        "{who} was taken over: {reason}; it is permanently closed, use a unique name for \
+         each instance or run only one"
     )]
     Fenced {
-        /// Which producer or consumer.
+        /// The producer or consumer that was fenced.
         who: String,
-        /// The broker's sentence.
+        /// The broker's explanation.
         reason: String,
     },
-    /// A message is no longer held by this consumer, so that nothing can be done to it.
+    /// This consumer no longer holds the message's lease, so it cannot ack, nack or extend it.
     #[error(
-        "message `{offset}` of topic `{topic}` is no longer held by this consumer: {why}; it may \
-         come again, nothing is to be done"
+        "message `{offset}` of topic `{topic}` is no longer held by this consumer: {why}; it \
+         may be redelivered, no action is needed"
     )]
     LeaseLost {
         /// The topic partition.
         topic: String,
-        /// The message.
+        /// The offset of the message.
         offset: u64,
-        /// How it was lost.
+        /// How the lease was lost.
         why: &'static str,
     },
-    /// The broker could not write acknowledgements down; they may be asked for again.
-    #[error("acknowledgements on topic `{topic}` were not taken: {reason}; acknowledge again")]
+    /// The broker failed to persist acknowledgements. They can be sent again.
+    #[error(
+        "the broker failed to record acknowledgements on topic `{topic}`: {reason}; acknowledge \
+         again"
+    )]
     NotSettled {
         /// The topic partition.
         topic: String,
-        /// The broker's sentence.
+        /// The broker's explanation.
         reason: String,
     },
-    /// Nobody receives from the topic, so the request was not published.
+    /// The topic has no consumers, so the request was not published.
     #[error(
-        "nobody answers on topic `{topic}`; start a worker there, or submit the task instead of waiting for it"
+        "topic `{topic}` has no responder; start a worker on it, or submit the task without \
+         waiting for a reply"
     )]
     NoResponder {
-        /// The topic.
+        /// The request topic.
         topic: String,
     },
-    /// A request was published, and whoever had it did not reply.
+    /// The request was published, but the worker that received it did not reply.
     #[error(
-        "request `{task}` has no reply: its lease ended, it was cancelled, or the reply was lost; it may still run, see danube ctl tasks get {task}"
+        "request `{task}` has no reply: its lease expired, it was cancelled, or the reply \
+         was lost; it may still run, see `danube ctl tasks get {task}`"
     )]
     ResponderLost {
-        /// The request.
+        /// The task id of the request.
         task: String,
     },
-    /// The reply to a request says that it failed.
+    /// The responder replied with an error.
     #[error("request `{task}` failed: {reason}")]
     Failed {
-        /// The request.
+        /// The task id of the request.
         task: String,
-        /// The responder's words.
+        /// The responder's error message.
         reason: String,
     },
-    /// The producer or consumer was closed by this program.
+    /// The producer or consumer has been closed by the application.
     #[error("{who} is closed; open another one")]
     Closed {
-        /// Which producer or consumer.
+        /// The producer or consumer that is closed.
         who: String,
     },
-    /// A typed value could not become a payload, or a payload no value.
+    /// A typed value could not be encoded as a payload, or a payload could not be decoded.
     #[error("a value of {of} cannot be {doing}: {why}")]
     Payload {
-        /// The topic and the schema, as far as there are any.
+        /// The topic and the schema involved, where known.
         of: String,
-        /// `written` or `read`.
+        /// The direction that failed: `written` for encoding, `read` for decoding.
         doing: &'static str,
-        /// What the format says.
+        /// The encoder's or decoder's error message.
         why: String,
     },
 }
 
 impl Error {
-    /// Whether the same call may succeed later without anybody changing anything.
+    /// Returns whether the failure is transient, so that the same call may succeed later.
     ///
     /// ```
     /// # fn example(error: danube_sdk::Error) {
@@ -159,7 +167,7 @@ impl Error {
         Error::Refused { kind, doing: doing.to_owned(), reason: reason.into() }
     }
 
-    /// What a broken stream or a refused call means.
+    /// Converts the gRPC status of a failed call or a broken stream.
     pub(crate) fn from_status(url: &str, doing: &str, status: &Status) -> Error {
         if let Some(cause) = status.source() {
             let url = url.to_owned();
@@ -171,7 +179,8 @@ impl Error {
         let fault = status::from_status(status);
         let reason = match fault.kind {
             FaultKind::Unsupported => format!(
-                "{}; the broker at `{url}` does not speak `danube.stream.v1`, start a newer one",
+                "{}; the broker at `{url}` does not support `danube.stream.v1`, upgrade the \
+                 broker",
                 fault.message
             ),
             _ => fault.message,
@@ -191,17 +200,18 @@ impl From<ConnectError> for Error {
     }
 }
 
-/// Whether it passes by itself.
+/// Returns whether an error of this kind is expected to clear without intervention.
 fn is_passing(kind: FaultKind) -> bool {
     matches!(kind, FaultKind::Retry | FaultKind::Exhausted)
 }
 
-/// Why a stream, or a part of it, is over, and whether another try may help.
+/// The reason why a session, or one producer or consumer in it, ended, classified by whether a
+/// retry can help.
 #[derive(Debug, Clone)]
 pub(crate) enum Trouble {
-    /// Look the topic up and try again, not before `after` has passed.
+    /// Retryable: look the topic up again and retry, no sooner than `after`.
     Passing { why: Error, after: Duration },
-    /// For good.
+    /// Not retryable.
     Final(Error),
 }
 
@@ -213,7 +223,7 @@ impl Trouble {
         }
     }
 
-    /// What the broker's `refusal` of `who` means when it is about all of it.
+    /// Classifies a refusal that applies to the whole producer or consumer described by `who`.
     pub(crate) fn from_refusal(
         who: &str,
         refusal: Refusal,

@@ -1,9 +1,8 @@
-//! Client library of Danube: durable queues and streams.
+//! The Rust client library for Danube, a broker for durable queues and streams.
 //!
-//! A [`Client`] opens [`Producer`]s and [`Consumer`]s. They speak the native protocol
-//! (`danube.stream.v1`), mend broken connections by themselves, follow a topic to another broker,
-//! and tell about it with `tracing` events. What this crate leaves to others: administration
-//! (`danube ctl`), and every decision about a message, which is the broker's.
+//! A [`Client`] opens [`Producer`]s and [`Consumer`]s. They use the native protocol
+//! (`danube.stream.v1`), reconnect automatically, follow a topic when it moves to another broker,
+//! and log these events with `tracing`. For administration, use `danube ctl`.
 //!
 //! ```no_run
 //! use danube_sdk::{Client, Position};
@@ -28,21 +27,21 @@
 //! # }
 //! ```
 //!
-//! For work that takes long, or has a reply, there are [`Client::submit`], [`Client::request_reply`] and [`Client::worker`].
+//! For long-running tasks and request-reply, see [`Client::submit`], [`Client::request_reply`] and
+//! [`Client::worker`].
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! - A message is stored when its [`Receipt`] (or [`Producer::send`]) says so, as durably as its
-//!   topic promises, and once: what is sent again after a broken connection is recognised.
-//! - Messages of one producer to one partition are stored in the order in which they were
-//!   published.
-//! - A message that the application never saw burns no attempt: its lease is kept while it waits,
-//!   and given back when the consumer is closed.
-//! - Every call ends within the time limits of its [`Client`], with an error that says what to do.
-//!   Only [`Consumer::next`] waits for as long as it takes.
-//!
-//! Law: everything that waits in memory is bounded, by the windows of the broker for producers and
-//! by the prefetch for consumers.
+//! - When a [`Receipt`] or [`Producer::send`] succeeds, the message is stored with the durability
+//!   that its topic is configured for. It is stored once: the broker deduplicates messages that are
+//!   resent after a reconnect.
+//! - Messages from one producer to one partition are stored in publish order.
+//! - A message that the application never received does not use up a delivery attempt. Its lease is
+//!   extended while it is buffered, and it is released when the consumer closes.
+//! - Every call completes or fails within the timeouts of its [`Client`]. Only waiting for a
+//!   message, as in [`Consumer::next`], has no timeout.
+//! - Memory use is bounded: by the broker's flow-control window for producers, and by the prefetch
+//!   limits for consumers.
 
 #![warn(missing_docs)]
 
@@ -77,7 +76,7 @@ pub use session::producer::{Receipt, Receipts};
 pub use tasks::{Outcome, Park, Schedule, Task, Worker, WorkerBuilder};
 pub use typed::{TypedConsumer, TypedMessage, TypedProducer};
 
-/// The programs of the guide compile.
+/// Compiles the examples in the user guide as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/clients/rust-sdk.md")]
 struct Guide;

@@ -1,42 +1,41 @@
-//! The paths of a message through this library without a network, for the bench `path`.
+//! Entry points for the `path` benchmark, which runs the real publish and receive code without a
+//! network.
 //!
-//! Not a part of the interface: it changes without notice.
-//!
-//! Law: what is measured is what producers and consumers run; nothing here is a copy of it.
+//! This module is not part of the public API and may change without notice.
 
 use crate::session::consumer::measured::Receiving as Inner;
 use crate::session::producer::measured::Publishing as Queue;
 use bytes::Bytes;
 
-/// From messages to answered receipts.
+/// Drives the publish path, from enqueueing messages to resolving their receipts.
 #[derive(Debug)]
 pub struct Publishing(Queue);
 
 impl Publishing {
-    /// A producer whose batches have `batch` messages.
+    /// Creates a producer that sends batches of `batch` messages.
     pub fn new(batch: u32) -> Publishing {
         Publishing(Queue::new(batch))
     }
 
-    /// Publishes one batch of `payload`s, encodes the request, takes the ack and every receipt.
-    /// Returns how many bytes were encoded.
+    /// Publishes one batch of `payload`s, encodes the frame, applies the ack and resolves every
+    /// receipt. Returns the number of encoded bytes.
     pub fn round(&mut self, payload: &Bytes) -> usize {
         self.0.round(payload)
     }
 }
 
-/// From deliveries to acks.
+/// Drives the receive path, from deliveries to acks.
 #[derive(Debug)]
 pub struct Receiving(Inner);
 
 impl Receiving {
-    /// A consumer that gets `batch` messages of `payload` at a time.
+    /// Creates a consumer that receives `batch` copies of `payload` per round.
     pub fn new(batch: u32, payload: &Bytes) -> Receiving {
         Receiving(Inner::new(batch, payload))
     }
 
-    /// Takes one response in, hands out every message, acks each, encodes the request with the
-    /// acks and takes the answer. Returns how many payload bytes were seen.
+    /// Receives one batch of deliveries, reads and acks each message, builds the ack frame and
+    /// applies the response. Returns the number of payload bytes read.
     pub fn round(&mut self) -> usize {
         self.0.round()
     }

@@ -1,4 +1,4 @@
-//! A message on its way out, and where it ended up.
+//! Outgoing messages and the ids that the broker assigns to them.
 
 use crate::trace_context;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A message to be published: a payload, and what goes with it.
+/// A message to publish: a payload with optional attributes, routing key and publish time.
 ///
 /// ```
 /// use danube_sdk::NewMessage;
@@ -27,7 +27,7 @@ pub struct NewMessage {
 }
 
 impl NewMessage {
-    /// A message of `payload` alone.
+    /// Creates a message with the given payload and no metadata.
     ///
     /// ```
     /// let message = danube_sdk::NewMessage::new(vec![1, 2, 3]);
@@ -36,7 +36,7 @@ impl NewMessage {
         NewMessage { payload: payload.into(), ..NewMessage::default() }
     }
 
-    /// Adds a pair for the application; of two of one name the last counts.
+    /// Adds an application-defined attribute. If a name is added twice, the last value wins.
     ///
     /// ```
     /// let message = danube_sdk::NewMessage::new("paid").attribute("source", "till-4");
@@ -47,7 +47,7 @@ impl NewMessage {
         self
     }
 
-    /// Adds pairs for the application.
+    /// Adds several application-defined attributes.
     ///
     /// ```
     /// use std::collections::HashMap;
@@ -61,8 +61,8 @@ impl NewMessage {
         self
     }
 
-    /// Sets the routing key: messages of one key go to one partition and, in a key-shared
-    /// subscription, to one consumer, in order.
+    /// Sets the routing key. Messages with the same key go to the same partition and, in a
+    /// key-shared subscription, to the same consumer in order.
     ///
     /// ```
     /// let message = danube_sdk::NewMessage::new("paid").key("customer-17");
@@ -73,8 +73,8 @@ impl NewMessage {
         self
     }
 
-    /// Sets when it was published, in milliseconds since the Unix epoch; the time of the call
-    /// that publishes it when not set.
+    /// Sets the publish time, in milliseconds since the Unix epoch. The default is the time of the
+    /// publish call.
     ///
     /// ```
     /// let message = danube_sdk::NewMessage::new("paid").publish_time_ms(1_700_000_000_000);
@@ -85,7 +85,7 @@ impl NewMessage {
         self
     }
 
-    /// The payload.
+    /// Returns the payload.
     ///
     /// ```
     /// assert_eq!(danube_sdk::NewMessage::new("paid").payload(), b"paid");
@@ -94,12 +94,12 @@ impl NewMessage {
         &self.payload
     }
 
-    /// Lets it belong to the current trace, if there is one and it names none itself.
+    /// Adds the current trace context to the attributes, unless the message already has one.
     pub(crate) fn join_current_trace(&mut self) {
         trace_context::inject(&mut self.attributes);
     }
 
-    /// Names the schema, by id and version, that the payload was written by.
+    /// Records the id and version of the schema that the payload was encoded with.
     pub(crate) fn of_schema(mut self, id: u64, version: u32) -> NewMessage {
         self.schema = Some((id, version));
         self
@@ -110,22 +110,21 @@ impl NewMessage {
         self.schema.is_some()
     }
 
-    /// Payload, routing key and attributes.
+    /// Returns the payload, the routing key and the attributes.
     pub(crate) fn into_parts(self) -> (Bytes, Option<String>, Vec<(String, String)>) {
         (self.payload, self.key, self.attributes)
     }
 
-    /// The routing key.
     pub(crate) fn key_ref(&self) -> Option<&str> {
         self.key.as_deref()
     }
 
-    /// As it is encoded when it is published now.
+    /// Returns the wire form of the message. The publish time defaults to now.
     pub(crate) fn on_wire(&self) -> stream::Message<'_> {
         self.on_wire_at(self.publish_time_ms.unwrap_or_else(now_ms))
     }
 
-    /// As it is encoded when it is published at `now_ms`.
+    /// Returns the wire form of the message. The publish time defaults to `now_ms`.
     pub(crate) fn on_wire_at(&self, now_ms: u64) -> stream::Message<'_> {
         stream::Message {
             payload: &self.payload,
@@ -137,10 +136,11 @@ impl NewMessage {
     }
 }
 
-/// Pairs for the application, as [`Producer::send`](crate::Producer::send) takes them.
+/// Application-defined message attributes, as accepted by
+/// [`Producer::send`](crate::Producer::send).
 pub type Attributes = HashMap<String, String>;
 
-/// Milliseconds since the Unix epoch; 0 on a machine whose clock stands before it.
+/// Returns the milliseconds since the Unix epoch, or 0 if the system clock is before the epoch.
 pub(crate) fn now_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
@@ -149,7 +149,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What all messages of one producer on one topic partition have in common.
+/// The fields that are shared by all message ids from one producer on one partition.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) topic: Arc<str>,
@@ -157,9 +157,9 @@ pub(crate) struct Place {
     pub(crate) broker_url: String,
 }
 
-/// Where a published message is.
+/// Identifies a published message.
 ///
-/// Topic and offset name a message for ever; the same pair is what consumers see.
+/// The topic and offset identify the message permanently. Consumers see the same pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MessageId {
     pub(crate) place: Arc<Place>,
@@ -167,7 +167,7 @@ pub struct MessageId {
 }
 
 impl MessageId {
-    /// The topic partition.
+    /// Returns the topic partition that stores the message.
     ///
     /// ```
     /// # fn example(id: danube_sdk::MessageId) {
@@ -178,8 +178,8 @@ impl MessageId {
         &self.place.topic
     }
 
-    /// The position within the topic partition, counted from 0. On a topic that keeps nothing it
-    /// only counts.
+    /// Returns the zero-based offset within the partition. On a non-reliable topic, which stores
+    /// nothing, the offset is only a counter.
     ///
     /// ```
     /// # fn example(id: danube_sdk::MessageId) {
@@ -190,7 +190,7 @@ impl MessageId {
         self.offset
     }
 
-    /// The producer's id on the topic partition.
+    /// Returns the id that the broker assigned to the producer on this partition.
     ///
     /// ```
     /// # fn example(id: danube_sdk::MessageId) {
@@ -201,7 +201,7 @@ impl MessageId {
         self.place.producer_id
     }
 
-    /// The URL of the broker that took it.
+    /// Returns the URL of the broker that accepted the message.
     ///
     /// ```
     /// # fn example(id: danube_sdk::MessageId) {

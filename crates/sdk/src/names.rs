@@ -2,8 +2,8 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-/// A name that nobody else has.
+/// Returns a random name that is unique with high probability.
 pub(crate) fn fresh_name() -> String {
-    // The standard library's hashers are seeded by the system, differently each time.
+    // `RandomState` is seeded by the operating system and differs for each instance.
     format!("sdk-{:016x}", RandomState::new().build_hasher().finish())
 }

@@ -1,10 +1,7 @@
-//! Schemas by id: fetched from the registry once, then remembered; and payloads by them.
+//! Registry schemas, and the encoding, decoding and validation of payloads with them.
 //!
-//! A message carries the id and version of its schema and not the schema. What is left to others:
-//! evolution and compatibility (the registry), refusing payloads (the broker, as the topic's policy
-//! says), and what a schema's language means (`danube-schema`, behind the feature `schemas`).
-//!
-//! Law: a version of a schema never changes, so what was fetched once stays true.
+//! A message carries only its schema's id and version. The schema languages are implemented by
+//! `danube-schema`, behind the `schemas` feature.
 
 use crate::error::Error;
 use bytes::Bytes;
@@ -24,7 +21,7 @@ mod codec;
 
 use codec::Codec;
 
-/// One version of a schema, as the registry has it.
+/// One version of a schema from the schema registry.
 ///
 /// ```no_run
 /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -56,37 +53,38 @@ impl Schema {
         }
     }
 
-    /// The id of its subject, as messages carry it.
+    /// Returns the schema id that messages carry. All versions of a subject share it.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// The version within its subject, from 1 on.
+    /// Returns the version within the subject, starting at 1.
     pub fn version(&self) -> u32 {
         self.version
     }
 
-    /// The subject.
+    /// Returns the name of the subject that the schema is registered under.
     pub fn subject(&self) -> &str {
         &self.subject
     }
 
-    /// What it is written in: `json_schema`, `avro`, `protobuf`, `string`, `number` or `bytes`.
+    /// Returns the schema type: `json_schema`, `avro`, `protobuf`, `string`, `number` or `bytes`.
     pub fn kind(&self) -> &str {
         &self.kind
     }
 
-    /// Exactly the bytes that were registered.
+    /// Returns the schema definition exactly as it was registered.
     pub fn definition(&self) -> &Bytes {
         &self.definition
     }
 
-    /// The payload that a value is: a datum of Avro, a message of Protobuf, a checked JSON text.
-    /// An Avro logical type takes its natural form (`"12.50"`, `"2026-03-01"`); a date, time or
-    /// timestamp also takes its underlying number.
+    /// Encodes a value as a payload: an Avro datum, a Protobuf message or validated JSON.
+    ///
+    /// Avro logical types are given in their natural form (`"12.50"`, `"2026-03-01"`). A date, time
+    /// or timestamp may also be given as its underlying number.
     ///
     /// # Errors
-    /// [`Error::Payload`], with what does not fit and where.
+    /// Returns [`Error::Payload`] with the location and cause of the mismatch.
     ///
     /// ```no_run
     /// # fn example(schema: &danube_sdk::Schema) -> Result<(), danube_sdk::Error> {
@@ -100,12 +98,13 @@ impl Schema {
         self.codec.encode(value).map_err(|why| Error::Payload { of: of(), doing: "written", why })
     }
 
-    /// The value that a payload is, after it was found to be what the schema says. An Avro date, time or
-    /// timestamp is text for a type that asks for text, and its underlying number for any other. A
-    /// decimal, UUID or duration is in its natural form.
+    /// Validates a payload against the schema and decodes it.
+    ///
+    /// An Avro date, time or timestamp decodes as text if the target type asks for text, and
+    /// otherwise as its underlying number. A decimal, UUID or duration decodes in its natural form.
     ///
     /// # Errors
-    /// [`Error::Payload`], with what does not fit and where.
+    /// Returns [`Error::Payload`] with the location and cause of the mismatch.
     ///
     /// ```no_run
     /// # fn example(schema: &danube_sdk::Schema, payload: &[u8]) -> Result<(), danube_sdk::Error> {
@@ -119,10 +118,10 @@ impl Schema {
         self.codec.decode(payload).map_err(|why| Error::Payload { of: of(), doing: "read", why })
     }
 
-    /// Checks that `payload` fits. Without the feature `schemas` every payload does.
+    /// Checks that `payload` matches the schema. Always succeeds without the `schemas` feature.
     ///
     /// # Errors
-    /// [`Error::Payload`], with what does not fit and where.
+    /// Returns [`Error::Payload`] with the location and cause of the mismatch.
     ///
     /// ```no_run
     /// # fn example(schema: &danube_sdk::Schema) -> Result<(), danube_sdk::Error> {
@@ -135,7 +134,8 @@ impl Schema {
         self.codec.validate(payload).map_err(|why| Error::Payload { of: of(), doing: "read", why })
     }
 
-    /// Refuses a payload that does not fit with the kind of error that the broker would give.
+    /// Validates a payload before publishing. A mismatch gives the same error kind as a rejection
+    /// by the broker.
     pub(crate) fn admit(&self, topic: &str, payload: &[u8]) -> Result<(), Error> {
         self.codec.validate(payload).map_err(|why| {
             let doing = format!("message for topic `{topic}`");
@@ -146,10 +146,10 @@ impl Schema {
 
 #[cfg(feature = "schemas")]
 impl Schema {
-    /// Encodes as [`encode`](Self::encode) does, with Avro values in the given form.
+    /// Encodes a value like [`encode`](Self::encode), with Avro values in the given form.
     ///
     /// # Errors
-    /// [`Error::Payload`], with what does not fit and where.
+    /// Returns [`Error::Payload`] with the location and cause of the mismatch.
     ///
     /// ```no_run
     /// # fn example(schema: &danube_sdk::Schema) -> Result<(), danube_sdk::Error> {
@@ -167,10 +167,10 @@ impl Schema {
         encoded.map_err(|why| Error::Payload { of: self.to_string(), doing: "written", why })
     }
 
-    /// Decodes as [`decode`](Self::decode) does, with every Avro value in the given form.
+    /// Decodes a payload like [`decode`](Self::decode), with Avro values in the given form.
     ///
     /// # Errors
-    /// [`Error::Payload`], with what does not fit and where.
+    /// Returns [`Error::Payload`] with the location and cause of the mismatch.
     ///
     /// ```no_run
     /// # fn example(schema: &danube_sdk::Schema, payload: &[u8]) -> Result<(), danube_sdk::Error> {
@@ -195,10 +195,7 @@ impl fmt::Display for Schema {
     }
 }
 
-/// The payload of a value on `topic`, by its schema if it has one, else as JSON.
-///
-/// # Errors
-/// [`Error::Payload`].
+/// Encodes a value with `schema`, or as JSON if there is none. `topic` is used in the error.
 pub(crate) fn write<T: Serialize + ?Sized>(
     topic: &str,
     schema: Option<&Schema>,
@@ -211,10 +208,7 @@ pub(crate) fn write<T: Serialize + ?Sized>(
     written.map_err(|why| Error::Payload { of: place(topic, schema), doing: "written", why })
 }
 
-/// The value of a payload on `topic`, by its schema if it has one, else as JSON.
-///
-/// # Errors
-/// [`Error::Payload`].
+/// Decodes a payload with `schema`, or as JSON if there is none. `topic` is used in the error.
 pub(crate) fn read<T: DeserializeOwned>(
     topic: &str,
     schema: Option<&Schema>,
@@ -234,18 +228,10 @@ fn place(topic: &str, schema: Option<&Schema>) -> String {
     }
 }
 
-/// The value that a payload without a schema is.
-///
-/// # Errors
-/// Why it is none.
 fn read_json<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
     serde_json::from_slice(payload).map_err(|error| error.to_string())
 }
 
-/// The payload that a value without a schema is.
-///
-/// # Errors
-/// Why it has no JSON form.
 fn write_json<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, String> {
     serde_json::to_vec(value).map(Bytes::from).map_err(|error| error.to_string())
 }

@@ -10,23 +10,25 @@ use std::time::Instant;
 use tokio::sync::{OnceCell, oneshot};
 use tokio::task::AbortHandle;
 
-/// Topics for which a client keeps something open by itself.
+/// Number of cached topics above which the cache is cleared.
 const OPENED_MAX: usize = 1_024;
 
-/// What a client has opened by itself.
+/// The producers and reply subscriptions that a client has opened implicitly, by topic.
 #[derive(Debug, Default)]
 pub(crate) struct Opened {
     pub(crate) outlets: ByTopic<Outlet>,
     pub(crate) replies: ByTopic<Replies>,
 }
 
+/// A cached producer for tasks or replies.
 #[derive(Debug)]
 pub(crate) struct Outlet {
     pub(crate) producer: Producer,
-    /// When somebody was last known to answer there.
+    /// When the last reply to a request on this topic arrived.
     pub(crate) answered: Mutex<Option<Instant>>,
 }
 
+/// A bounded map from topic name to a value that is opened on first use.
 #[derive(Debug)]
 pub(crate) struct ByTopic<T>(Mutex<HashMap<String, Arc<OnceCell<Arc<T>>>>>);
 
@@ -45,7 +47,7 @@ impl<T> ByTopic<T> {
         let cell = {
             let mut all = self.0.lock();
             if all.len() > OPENED_MAX {
-                // Whoever uses one keeps it.
+                // Entries that are in use stay alive through their `Arc`.
                 all.clear();
             }
             Arc::clone(all.entry(topic.to_owned()).or_default())
@@ -58,7 +60,7 @@ impl<T> ByTopic<T> {
     }
 }
 
-/// The subscription on a topic of replies, and who waits for which.
+/// The subscription on a reply topic, and the requests that await a reply, by correlation id.
 #[derive(Debug)]
 pub(crate) struct Replies {
     pub(crate) waiting: Arc<Mutex<HashMap<String, oneshot::Sender<Message>>>>,

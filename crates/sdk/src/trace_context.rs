@@ -1,14 +1,11 @@
-//! The trace that is current where a message is sent goes with it, and comes out where it is
-//! received: W3C trace context in the attributes.
-//!
-//! What is left to others: making spans and sending them anywhere. Law: a message that already
-//! names a trace keeps it.
+//! Propagates the W3C trace context from publisher to consumer in message attributes. Creating and
+//! exporting spans is up to the application.
 
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE, TraceParent};
 use opentelemetry::Context;
 use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState};
 
-/// Adds the current trace to what goes with a message.
+/// Adds the current trace context to `attributes`, unless they already contain one.
 pub(crate) fn inject(attributes: &mut Vec<(String, String)>) {
     let current = Context::map_current(|context| {
         context.has_active_span().then(|| context.span().span_context().clone())
@@ -29,7 +26,8 @@ pub(crate) fn inject(attributes: &mut Vec<(String, String)>) {
     }
 }
 
-/// The trace that a message came with, to be the parent of what is done with it.
+/// Reads the trace context from a message's attributes, to be used as the parent of the consumer's
+/// span.
 pub(crate) fn extract(attribute: impl Fn(&'static str) -> Option<String>) -> Context {
     let Some(parent) = attribute(TRACEPARENT).and_then(|text| TraceParent::parse(&text)) else {
         return Context::new();

@@ -1,10 +1,8 @@
-//! Producers and consumers of values instead of bytes, by serde.
+//! Typed producers and consumers, which serialize values with serde.
 //!
-//! A producer that was opened with a schema writes values by it, and a message that names a schema
-//! is read and checked by that version of it; each is fetched once. Without a schema values are
-//! JSON.
-//!
-//! Law: a payload that is no value of the type is still a message that can be acked or nacked.
+//! A producer encodes values with its schema, and a consumer validates and decodes each message
+//! with the schema version that it names. Without a schema, values are JSON. A message that fails
+//! to decode can still be acked or nacked.
 
 use crate::consumer::Consumer;
 use crate::error::Error;
@@ -20,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Producer {
-    /// The same producer, for values of a type instead of bytes.
+    /// Converts this producer into one that publishes values of type `T`.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -40,7 +38,7 @@ impl Producer {
 }
 
 impl Consumer {
-    /// The same consumer, for values of a type instead of bytes.
+    /// Converts this consumer into one that decodes payloads as values of type `T`.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -62,7 +60,7 @@ impl Consumer {
     }
 }
 
-/// Publishes values of `T`; made with [`Producer::typed`].
+/// Publishes values of type `T`. Created by [`Producer::typed`].
 ///
 /// ```no_run
 /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -82,10 +80,10 @@ impl<T: Serialize> TypedProducer<T> {
         TypedProducer { producer, of: PhantomData }
     }
 
-    /// Publishes one value and waits as [`Producer::send`] does.
+    /// Publishes one value and waits like [`Producer::send`].
     ///
     /// # Errors
-    /// The value does not fit the schema; otherwise as [`Producer::send`].
+    /// Fails if the value does not match the schema, or with any error of [`Producer::send`].
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
@@ -97,11 +95,11 @@ impl<T: Serialize> TypedProducer<T> {
         self.enqueue(value, |message| message).await?.await
     }
 
-    /// Puts a value into the next batch, as [`Producer::enqueue`] does; `dress` adds a key or
-    /// attributes.
+    /// Adds a value to the next batch, like [`Producer::enqueue`]. `customize` can add a key or
+    /// attributes to the message.
     ///
     /// # Errors
-    /// The value does not fit the schema; otherwise as [`Producer::enqueue`].
+    /// Fails if the value does not match the schema, or with any error of [`Producer::enqueue`].
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
@@ -118,7 +116,7 @@ impl<T: Serialize> TypedProducer<T> {
         let schema = self.producer.schema().await?;
         let payload = schema::write(self.producer.topic(), schema.as_deref(), value)?;
         let message = dress(NewMessage::new(payload));
-        // The one it was written by, also if the producer has come to know a newer one meanwhile.
+        // Pin the version used for encoding, in case the producer reattaches with a newer one.
         let message = match &schema {
             Some(schema) => message.of_schema(schema.id(), schema.version()),
             None => message,
@@ -126,7 +124,7 @@ impl<T: Serialize> TypedProducer<T> {
         self.producer.enqueue(message).await
     }
 
-    /// The producer of bytes beneath.
+    /// Returns the underlying byte producer.
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
@@ -138,10 +136,10 @@ impl<T: Serialize> TypedProducer<T> {
         &self.producer
     }
 
-    /// As [`Producer::close`].
+    /// Flushes the outstanding messages and closes the producer.
     ///
     /// # Errors
-    /// As [`Producer::close`].
+    /// See [`Producer::close`].
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
@@ -154,7 +152,7 @@ impl<T: Serialize> TypedProducer<T> {
     }
 }
 
-/// A received message, and the value that its payload is.
+/// A received message together with its decoded value.
 ///
 /// ```no_run
 /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) -> Result<(), danube_sdk::Error> {
@@ -171,10 +169,11 @@ pub struct TypedMessage<T> {
 }
 
 impl<T> TypedMessage<T> {
-    /// The value.
+    /// Returns the decoded value.
     ///
     /// # Errors
-    /// [`Error::Payload`], when the payload is none; why the schema could not be fetched.
+    /// Returns [`Error::Payload`] if the payload could not be decoded, or the error from fetching
+    /// its schema.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::TypedMessage<f64>) -> Result<(), danube_sdk::Error> {
@@ -186,10 +185,10 @@ impl<T> TypedMessage<T> {
         self.value.as_ref().map_err(Clone::clone)
     }
 
-    /// The value, leaving the message.
+    /// Consumes the message and returns the decoded value.
     ///
     /// # Errors
-    /// As [`value`](Self::value).
+    /// See [`value`](Self::value).
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::TypedMessage<String>) -> Result<(), danube_sdk::Error> {
@@ -201,7 +200,7 @@ impl<T> TypedMessage<T> {
         self.value
     }
 
-    /// The schema that it names, if it does and the registry has it.
+    /// Returns the message's schema, if it names one and the schema could be fetched.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::TypedMessage<f64>) {
@@ -212,7 +211,7 @@ impl<T> TypedMessage<T> {
         self.schema.as_deref()
     }
 
-    /// The message: offset, attributes, bytes and so on.
+    /// Returns the underlying message, with its offset, attributes and raw payload.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::TypedMessage<f64>) {
@@ -224,7 +223,7 @@ impl<T> TypedMessage<T> {
     }
 }
 
-/// Receives values of `T`; made with [`Consumer::typed`].
+/// Receives values of type `T`. Created by [`Consumer::typed`].
 ///
 /// ```no_run
 /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -245,11 +244,11 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
         TypedConsumer { consumer, of: PhantomData }
     }
 
-    /// Waits for the next message as [`Consumer::next`] does, and reads its payload.
+    /// Waits for the next message like [`Consumer::next`], and decodes its payload.
     ///
     /// # Errors
-    /// As [`Consumer::next`]; a payload that cannot be read is an error of
-    /// [`TypedMessage::value`] only, since the message has to be settled even so.
+    /// See [`Consumer::next`]. A decoding failure is reported by [`TypedMessage::value`] instead,
+    /// because the message must still be acked or nacked.
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) -> Result<(), danube_sdk::Error> {
@@ -275,7 +274,7 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
         Ok(TypedMessage { message, schema, value })
     }
 
-    /// As [`Consumer::ack`].
+    /// Acknowledges a message. See [`Consumer::ack`].
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) -> Result<(), danube_sdk::Error> {
@@ -288,7 +287,7 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
         self.consumer.ack(&message.message)
     }
 
-    /// As [`Consumer::nack`].
+    /// Negatively acknowledges a message. See [`Consumer::nack`].
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) -> Result<(), danube_sdk::Error> {
@@ -306,7 +305,7 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
         self.consumer.nack(&message.message, delay, reason)
     }
 
-    /// The consumer of bytes beneath.
+    /// Returns the underlying byte consumer.
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) {
@@ -317,7 +316,7 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
         &self.consumer
     }
 
-    /// As [`Consumer::close`].
+    /// Closes the consumer. See [`Consumer::close`].
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) {

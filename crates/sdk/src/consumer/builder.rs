@@ -1,4 +1,4 @@
-//! What a consumer is to be, and subscribing it.
+//! Consumer configuration and the subscribe call.
 
 use super::Consumer;
 use crate::error::Error;
@@ -14,16 +14,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long acks wait for others when nobody says.
+/// Default time for which acks are held back to be batched.
 const ACK_LINGER_DEFAULT: Duration = Duration::from_millis(5);
-/// Messages that may wait for the application when nobody says.
+/// Default size of the prefetch buffer, in messages.
 const PREFETCH_DEFAULT: u32 = 1_000;
-/// Encoded bytes that may wait for the application when nobody says.
+/// Default size of the prefetch buffer, in encoded bytes.
 const PREFETCH_BYTES_DEFAULT: u64 = 32 * 1024 * 1024;
-/// The least of them, so that giving back a part is never giving back nothing.
+/// Minimum prefetch size in bytes. Credit is returned in fractions of the prefetch size, which must
+/// not round to zero.
 const PREFETCH_BYTES_MIN: u64 = 64 * 1024;
 
-/// Where a subscription that is made by subscribing starts. One that exists goes on where it is.
+/// The start position of a new subscription. An existing subscription continues from its cursor.
 ///
 /// ```
 /// use danube_sdk::Position;
@@ -34,14 +35,14 @@ const PREFETCH_BYTES_MIN: u64 = 64 * 1024;
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
-    /// At the first message that is kept.
+    /// Start at the oldest retained message.
     Earliest,
-    /// At what is published from now on; this is the default.
+    /// Start with the next message that is published. This is the default.
     Latest,
-    /// At this offset, of each partition.
+    /// Start at this offset in each partition.
     Offset(u64),
-    /// At the first message that the broker took at this time or later, in milliseconds since the
-    /// Unix epoch.
+    /// Start at the first message that the broker received at or after this time, in milliseconds
+    /// since the Unix epoch.
     Time(u64),
 }
 
@@ -57,7 +58,7 @@ impl Position {
     }
 }
 
-/// What a consumer is to be; made with [`Client::consumer`](crate::Client::consumer).
+/// Configures a consumer. Created by [`Client::consumer`](crate::Client::consumer).
 ///
 /// ```no_run
 /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -74,7 +75,7 @@ impl Position {
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "nothing happens before `subscribe`"]
+#[must_use = "a builder does nothing until `subscribe` is called"]
 pub struct ConsumerBuilder {
     cluster: Arc<Cluster>,
     topics: Vec<String>,
@@ -110,7 +111,7 @@ impl ConsumerBuilder {
         }
     }
 
-    /// Receives from this topic, or pattern of topics, as well.
+    /// Adds another topic or topic pattern to receive from.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -123,33 +124,37 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Its name: unique on the subscription; the same name takes over from itself. A new one when
-    /// not set.
+    /// Sets the consumer name, which must be unique within the subscription. A new consumer with
+    /// the same name replaces the old one. The default is a random name.
     pub fn name(mut self, name: impl Into<String>) -> ConsumerBuilder {
         self.name = Some(name.into());
         self
     }
 
-    /// All consumers of the subscription in turn; this is the default.
+    /// Uses a shared subscription, which distributes messages round-robin among its consumers. This
+    /// is the default.
     pub fn shared(mut self) -> ConsumerBuilder {
         self.kind = SubscriptionType::Shared;
         self
     }
 
-    /// One consumer alone, everything in order.
+    /// Uses an exclusive subscription: a single consumer receives all messages in order.
     pub fn exclusive(mut self) -> ConsumerBuilder {
         self.kind = SubscriptionType::Exclusive;
         self
     }
 
-    /// The consumer that has been there longest, and the next one when it goes.
+    /// Uses a failover subscription: the longest-connected consumer receives all messages, and the
+    /// next one takes over when it disconnects.
     pub fn failover(mut self) -> ConsumerBuilder {
         self.kind = SubscriptionType::Failover;
         self
     }
 
-    /// Messages of one key to one consumer, in order. `filters` are patterns of the keys that this
-    /// one wants; none means all.
+    /// Uses a key-shared subscription: all messages with the same key go to one consumer, in order.
+    ///
+    /// `filters` are patterns for the keys that this consumer accepts. An empty list accepts all
+    /// keys.
     pub fn key_shared<F: Into<String>>(
         mut self,
         filters: impl IntoIterator<Item = F>,
@@ -159,53 +164,60 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Where the subscription starts if this call makes it.
+    /// Sets the start position. It applies only if this consumer creates the subscription.
     pub fn start(mut self, at: Position) -> ConsumerBuilder {
         self.start = Some(at);
         self
     }
 
-    /// How many messages may wait here for the application, of all partitions together (default 1,000).
-    /// Waiting costs no attempt, but what waits here is not with another consumer.
+    /// Sets how many messages the client buffers ahead of the application, across all partitions
+    /// (default 1,000). A buffered message does not use up a delivery attempt, but it is
+    /// unavailable to other consumers.
     pub fn prefetch(mut self, messages: u32) -> ConsumerBuilder {
         self.credit.messages = messages.max(1);
         self
     }
 
-    /// How many encoded bytes may wait here (default 32 MiB, at least 64 KiB).
+    /// Sets the size of the prefetch buffer in encoded bytes (default 32 MiB, minimum 64 KiB).
     pub fn prefetch_bytes(mut self, bytes: u64) -> ConsumerBuilder {
         self.credit.bytes = bytes.max(PREFETCH_BYTES_MIN);
         self
     }
 
-    /// How many messages of each topic may be out at a time, over all consumers of the subscription. So one topic
-    /// with a million of them leaves room for those of the others. The latest consumer that says so decides; a
-    /// window that was set for a subscription (`danube ctl topics set-dispatch-config`) holds in any case.
+    /// Limits the unacknowledged messages per topic, across all consumers of the subscription, so
+    /// that a topic with a large backlog cannot starve the others.
+    ///
+    /// The most recent consumer to set this limit determines it. A window configured with
+    /// `danube ctl topics set-dispatch-config` always applies.
     pub fn in_flight_max(mut self, messages: u32) -> ConsumerBuilder {
         self.in_flight_max = messages;
         self
     }
 
-    /// How long acks that nobody awaits wait for others, so that one request carries many (default 5
-    /// ms; 0 sends each at once). If the application dies meanwhile, their messages come again.
+    /// Sets how long acks that are not awaited are held back to be batched (default 5 ms; zero
+    /// sends each immediately). If the application crashes during this time, those messages are
+    /// redelivered.
     pub fn ack_linger(mut self, time: Duration) -> ConsumerBuilder {
         self.ack_linger = time;
         self
     }
 
-    /// Makes it a worker's: what it is given goes to `leases`, and not to its inbox.
+    /// Configures the consumer for a worker: deliveries go to `leases` and bypass the prefetch
+    /// buffer.
     pub(crate) fn works(mut self, concurrency: u32, leases: Arc<Leases>) -> ConsumerBuilder {
-        // A task's credit comes back when it has ended, whatever its size.
+        // A task returns its credit when it ends, so only the message count limits a worker.
         self.credit = Credit { consumer: 0, messages: concurrency, bytes: u64::MAX / 4 };
         self.leases = Some(leases);
         self
     }
 
-    /// Subscribes to every partition that there is now, and makes the subscription where it is new. Topics that
-    /// a pattern names are joined as they are made, and then nothing of them is missed.
+    /// Subscribes to all current partitions, and creates the subscription if it does not exist.
+    /// Topics that match a pattern are joined when they are created, without missing any of their
+    /// messages.
     ///
     /// # Errors
-    /// There is no such topic, what the broker said, or that it could not be reached in time.
+    /// Fails if a topic does not exist, if the broker rejects the subscription, or if the broker is
+    /// unreachable for the call timeout.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -232,7 +244,8 @@ impl ConsumerBuilder {
             let partitions = self.cluster.partitions_persistently(name).await?;
             if partitions.is_empty() {
                 let reason = format!(
-                    "topic `{name}` does not exist; make it with `danube ctl topics create {name}`"
+                    "topic `{name}` does not exist; create it with `danube ctl topics create \
+                     {name}`"
                 );
                 return Err(Error::refused(FaultKind::NotFound, &doing, reason));
             }
@@ -252,7 +265,7 @@ impl ConsumerBuilder {
             Spec { open, credit: self.credit, ack_linger: self.ack_linger, leases: self.leases };
         let (crew, subscribed) = Crew::new(&self.cluster, spec, topics);
         let task = Some(tokio::spawn(Arc::clone(&crew).run()));
-        // Made before the wait, so that topics are left if one of them refuses.
+        // Build the consumer before waiting: if one topic fails, dropping it leaves the others.
         let consumer = Consumer { topic, crew, task, cluster: self.cluster };
         let closed = |_| Error::Closed { who: doing.clone() };
         for answer in try_join_all(subscribed).await.map_err(closed)? {

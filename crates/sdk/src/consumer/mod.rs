@@ -1,10 +1,8 @@
-//! Receiving.
+//! The public [`Consumer`].
 //!
-//! A [`Consumer`] has a *crew*, which joins its topics wherever they are served, and one *inbox*, where messages
-//! wait for the application. The library keeps the leases of what waits there; those of messages in the
-//! application's hands are the application's.
-//!
-//! Law: a message that the application never saw burns no attempt.
+//! A consumer owns a supervisor task, which joins its topics on the brokers that serve them, and
+//! one prefetch buffer. The library extends the leases of buffered messages. Once the application
+//! has taken a message, it is responsible for the lease.
 
 mod builder;
 
@@ -20,11 +18,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Receives the messages of one subscription, of all partitions of its topic.
+/// Receives the messages of one subscription from all partitions of its topics.
 ///
-/// Made with [`Client::consumer`](crate::Client::consumer). It can be used from many tasks at
-/// once, and is also a [`Stream`]. Dropping it gives back what it holds in the background;
-/// [`close`](Consumer::close) does the same and waits.
+/// Created by [`Client::consumer`](crate::Client::consumer). A consumer can be used from many tasks
+/// at once, and implements [`Stream`]. Dropping it releases its unacknowledged messages in the
+/// background; [`close`](Consumer::close) also waits for that to finish.
 ///
 /// ```no_run
 /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -45,12 +43,11 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Waits for the next message, for as long as it takes: a broken connection is mended
-    /// meanwhile.
+    /// Waits for the next message, without a timeout. Reconnects automatically while it waits.
     ///
     /// # Errors
-    /// Why nothing will come any more from a partition; once all of them are over, that the
-    /// consumer is closed.
+    /// Returns the cause when a partition fails permanently, and [`Error::Closed`] once all
+    /// partitions have ended.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -66,11 +63,11 @@ impl Consumer {
         })
     }
 
-    /// Waits up to `wait` for a message, then takes up to `max` that are there without waiting for
-    /// more. Nothing when none came.
+    /// Waits up to `wait` for a first message, then returns it with any messages that are already
+    /// buffered, up to `max` in total. Returns an empty vector on timeout.
     ///
     /// # Errors
-    /// As [`next`](Self::next).
+    /// See [`next`](Self::next).
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -90,9 +87,10 @@ impl Consumer {
         Ok(batch)
     }
 
-    /// Finishes a message: it is sent at once, also when the [`Ack`] is dropped.
+    /// Acknowledges a message. The ack is sent even if the returned [`Ack`] is dropped.
     ///
-    /// The ack fails with [`Error::LeaseLost`] when the message went to somebody else meanwhile.
+    /// Awaiting the ack fails with [`Error::LeaseLost`] if this consumer no longer holds the
+    /// message, for example because it was redelivered to another.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -110,7 +108,7 @@ impl Consumer {
         Ack { first: Some(ticket), others: Vec::new() }
     }
 
-    /// Finishes many messages at once.
+    /// Acknowledges several messages at once.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -124,7 +122,8 @@ impl Consumer {
     pub fn ack_all<'a>(&self, messages: impl IntoIterator<Item = &'a Message>) -> Ack {
         let mut queues: Vec<(&Arc<Queue>, Ranges)> = Vec::new();
         for message in messages.into_iter().filter(|message| message.is_leased) {
-            // Messages of a queue come one after the other. To search for it would take long among thousands.
+            // Messages from one queue are usually adjacent, so only the last entry is checked. A
+            // search would be slow with thousands of queues.
             match queues.last_mut().filter(|(queue, _)| Arc::ptr_eq(queue, &message.queue)) {
                 Some((_, deliveries)) => deliveries.push(message.range()),
                 None => queues.push((&message.queue, Ranges::one(message.range()))),
@@ -135,8 +134,9 @@ impl Consumer {
         Ack { first, others: tickets.collect() }
     }
 
-    /// Gives a message back as failed: it comes again after `delay`, or after what the failure
-    /// policy says where that is longer. `reason` is for people, and for the dead-letter headers.
+    /// Negatively acknowledges a message. The broker redelivers it after `delay`, or after the
+    /// failure policy's backoff if that is longer. `reason` is shown to operators and recorded in
+    /// the dead-letter headers.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -156,8 +156,8 @@ impl Consumer {
         Ack { first: Some(ticket), others: Vec::new() }
     }
 
-    /// Asks for more time for a message: `by`, from now on. Zero gives it back without counting
-    /// this attempt.
+    /// Extends the lease of a message to `by` from now. A zero duration releases the message
+    /// without counting the delivery attempt.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -176,7 +176,8 @@ impl Consumer {
         })
     }
 
-    /// Gives back what is held, uncounted, after what was acked is answered, and waits for it.
+    /// Closes the consumer and waits for the broker to confirm. Pending acks are completed first.
+    /// Unacknowledged messages are released without counting the delivery attempt.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) {
@@ -186,15 +187,16 @@ impl Consumer {
     pub async fn close(mut self) {
         self.crew.close();
         if let Some(task) = self.task.take() {
-            // It ends within the time limit of a call.
+            // The supervisor task ends within the call timeout.
             let _ = task.await;
         }
     }
 
-    /// The schema of a message, from the registry or from memory; `None` where it has none.
+    /// Returns the schema of a message, or `None` if it has none. Schemas are cached after the
+    /// first fetch.
     ///
     /// # Errors
-    /// What the registry said, or that it cannot be reached.
+    /// Fails if the schema registry rejects the request or is unreachable.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -212,7 +214,8 @@ impl Consumer {
         }
     }
 
-    /// The topic, as it was given.
+    /// Returns the topic name or pattern that was passed to the builder. Several are separated by
+    /// commas.
     ///
     /// ```no_run
     /// # fn example(consumer: danube_sdk::Consumer) {
@@ -224,7 +227,8 @@ impl Consumer {
     }
 }
 
-/// Nothing is acknowledged on this topic.
+/// Returns an already successful ticket, for a message from a topic that does not use
+/// acknowledgements.
 fn unleased(message: &Message, deliveries: Ranges) -> Ticket {
     Ticket::new(Arc::clone(message.queue.topic()), deliveries, Answering::Known(Ok(())))
 }

@@ -1,4 +1,4 @@
-//! What a producer is to be, and opening it.
+//! Producer configuration and the open call.
 
 use super::Producer;
 use crate::error::Error;
@@ -13,16 +13,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Messages of a batch when nobody says.
+/// Default limit on messages per batch.
 const BATCH_MESSAGES_DEFAULT: u32 = 1_000;
-/// Encoded bytes of a batch when nobody says.
+/// Default limit on encoded bytes per batch.
 const BATCH_BYTES_DEFAULT: usize = 60 * 1024;
-/// Encoded bytes of a batch at the most; one message may be larger.
+/// Largest configurable batch size in encoded bytes. A single message may exceed it.
 const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Messages of a batch at the most.
+/// Largest configurable number of messages per batch.
 const BATCH_MESSAGES_MAX: u32 = 16_384;
 
-/// A schema subject, and which of its versions a producer wants.
+/// Selects the schema subject and version that a producer publishes with.
 ///
 /// ```
 /// use danube_sdk::SchemaChoice;
@@ -36,17 +36,17 @@ const BATCH_MESSAGES_MAX: u32 = 16_384;
 pub struct SchemaChoice(SchemaReference);
 
 impl SchemaChoice {
-    /// The latest version at the moment of opening.
+    /// Selects the version that is the latest when the producer opens.
     pub fn latest(subject: impl Into<String>) -> SchemaChoice {
         SchemaChoice::of(subject.into(), Version::Latest(true))
     }
 
-    /// Exactly this version.
+    /// Selects exactly the given version.
     pub fn version(subject: impl Into<String>, version: u32) -> SchemaChoice {
         SchemaChoice::of(subject.into(), Version::Pinned(version))
     }
 
-    /// The latest version, which must be at least this one.
+    /// Selects the latest version, and requires it to be `version` or newer.
     pub fn at_least(subject: impl Into<String>, version: u32) -> SchemaChoice {
         SchemaChoice::of(subject.into(), Version::AtLeast(version))
     }
@@ -56,7 +56,7 @@ impl SchemaChoice {
     }
 }
 
-/// What a producer is to be; made with [`Client::producer`](crate::Client::producer).
+/// Configures a producer. Created by [`Client::producer`](crate::Client::producer).
 ///
 /// ```no_run
 /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -72,7 +72,7 @@ impl SchemaChoice {
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "nothing happens before `open`"]
+#[must_use = "a builder does nothing until `open` is called"]
 pub struct ProducerBuilder {
     cluster: Arc<Cluster>,
     topic: String,
@@ -106,84 +106,90 @@ impl ProducerBuilder {
         }
     }
 
-    /// Its name: unique on the topic, and the same after a restart, so that the broker knows what
-    /// it has of it already. A new one when not set. On partition `i` of a partitioned topic it is
-    /// called `<name>-<i>`.
+    /// Sets the producer name, which must be unique on the topic. The broker deduplicates by name,
+    /// so keep it the same across restarts. The default is a random name. On partition `i` of a
+    /// partitioned topic the producer is called `<name>-<i>`.
     pub fn name(mut self, name: impl Into<String>) -> ProducerBuilder {
         self.name = Some(name.into());
         self
     }
 
-    /// Nobody else may publish to the topic while this one does.
+    /// Requests exclusive access: no other producer may publish to the topic while this one is
+    /// open.
     pub fn exclusive(mut self) -> ProducerBuilder {
         self.exclusive = true;
         self
     }
 
-    /// Publishes to partitions 0 to `count - 1`, which are made where they do not exist. When not
-    /// set, to those that there are.
+    /// Publishes to partitions 0 to `count - 1`, and creates those that do not exist. By default
+    /// the producer uses the existing partitions.
     pub fn partitions(mut self, count: u32) -> ProducerBuilder {
         self.partitions = Some(count.max(1));
         self
     }
 
-    /// A topic that this call makes keeps its messages; this is the default.
+    /// Makes the topic reliable (it stores its messages) if this producer creates it. This is the
+    /// default.
     pub fn reliable(mut self) -> ProducerBuilder {
         self.delivery = Delivery::Reliable;
         self
     }
 
-    /// A topic that this call makes keeps nothing: messages go to whoever listens now.
+    /// Makes the topic non-reliable if this producer creates it: messages are not stored and reach
+    /// only the consumers that are connected.
     pub fn non_reliable(mut self) -> ProducerBuilder {
         self.delivery = Delivery::NonReliable;
         self
     }
 
-    /// Messages have this schema. The producer checks each payload against it, and the broker checks
-    /// as the topic's policy says.
+    /// Sets the schema of the messages. The producer validates each payload against it, and the
+    /// broker validates according to the topic's policy.
     pub fn schema(mut self, schema: SchemaChoice) -> ProducerBuilder {
         self.schema = Some(schema.0);
         self
     }
 
-    /// Sets whether the producer checks payloads against the schema that it names; it does when not
-    /// set. The check is skipped where the producer has no right to read the schema.
+    /// Sets whether the producer validates payloads against its schema (default true). Validation
+    /// is skipped if the producer is not authorized to read the schema.
     pub fn validate_payloads(mut self, validate: bool) -> ProducerBuilder {
         self.validate_payloads = validate;
         self
     }
 
-    /// A batch is full with this many messages (1 to 16,384; default 1,000).
+    /// Sets the maximum number of messages per batch (1 to 16,384; default 1,000).
     pub fn batch_messages(mut self, count_max: u32) -> ProducerBuilder {
         self.limits.batch_messages_max = count_max.clamp(1, BATCH_MESSAGES_MAX);
         self
     }
 
-    /// A batch is full with this many encoded bytes (up to 2 MiB; default 60 KiB).
+    /// Sets the encoded size at which a batch is full (up to 2 MiB; default 60 KiB).
     pub fn batch_bytes(mut self, len_max: usize) -> ProducerBuilder {
         self.limits.batch_bytes_max = len_max.clamp(1, BATCH_BYTES_MAX);
         self
     }
 
-    /// How long a batch that is not full waits for more messages. The default is not at all: what
-    /// waits when the connection is free goes, which makes large batches under load by itself. Only a
-    /// client that awaits answers for many topics holds small ones, for up to 2 ms.
+    /// Sets how long a partial batch waits for more messages (default zero).
+    ///
+    /// With no linger, a batch is sent as soon as the connection is free, so batches still grow
+    /// under load. A client with publishes in flight on many topics may hold small batches for up
+    /// to 2 ms.
     pub fn linger(mut self, linger: Duration) -> ProducerBuilder {
         self.limits.linger = linger;
         self
     }
 
-    /// How long a message may take from the call that publishes it to its answer; the client's
-    /// call timeout when not set.
+    /// Sets the timeout from a publish call to the broker's acknowledgement. The default is the
+    /// client's call timeout.
     pub fn timeout(mut self, timeout: Duration) -> ProducerBuilder {
         self.limits.timeout = timeout;
         self
     }
 
-    /// Attaches to every partition, and makes the topic when it does not exist and the broker may.
+    /// Opens the producer on every partition. Creates the topic if it does not exist and the broker
+    /// allows it.
     ///
     /// # Errors
-    /// What the broker said, or that it could not be reached in time.
+    /// Fails if the broker rejects the producer, or is unreachable for the whole timeout.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -197,7 +203,7 @@ impl ProducerBuilder {
         })?;
         let targets = tokio::time::timeout(self.limits.timeout, self.targets()).await;
         let targets = targets.unwrap_or_else(|_| {
-            let doing = format!("partitions of topic `{}`", self.topic);
+            let doing = format!("partition lookup for topic `{}`", self.topic);
             Err(Error::Timeout { doing, after: self.limits.timeout })
         })?;
         let (mut lanes, mut tasks, mut opened) = (Vec::new(), Vec::new(), Vec::new());
@@ -215,7 +221,8 @@ impl ProducerBuilder {
             lanes.push(lane);
             opened.push(receiver);
         }
-        // Made before the wait, so that lanes are let go if one of them cannot be opened.
+        // Build the producer before waiting: if one partition fails, dropping it releases the
+        // others.
         let validates =
             cfg!(feature = "schemas") && self.validate_payloads && self.schema.is_some();
         let validates = AtomicBool::new(validates);
@@ -232,12 +239,13 @@ impl ProducerBuilder {
         for answer in try_join_all(opened).await.map_err(closed)? {
             answer?;
         }
-        // Fetched now, so that publishing does not wait for the registry.
+        // Fetch the schema now, so that the first publish does not wait for the registry.
         producer.schema_to_check().await;
         Ok(producer)
     }
 
-    /// Topic and producer name for each partition; asks until somebody answers.
+    /// Returns the topic name and the producer name for each partition. Retries the lookup until a
+    /// broker responds.
     async fn targets(&self) -> Result<Vec<(String, String)>, Error> {
         let name = self.name.clone().unwrap_or_else(fresh_name);
         let numbered = |topics: Vec<String>| {

@@ -1,11 +1,7 @@
-//! Publishing.
+//! The public [`Producer`].
 //!
-//! A [`Producer`] has a *lane* per topic partition, which gathers messages into batches and knows
-//! what is not answered yet (`queue`); all lanes to one broker share the session there.
-//! [`Receipt`]s of a batch share one state.
-//!
-//! Law: a message whose receipt says that it is stored is stored once; one that is sent again
-//! after a broken connection is the same message to the broker.
+//! A producer routes each message to a `PartitionProducer`, which batches messages and tracks those
+//! that are not yet acknowledged.
 
 mod builder;
 
@@ -25,11 +21,11 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// Publishes to one topic, to all its partitions.
+/// Publishes messages to all partitions of one topic.
 ///
-/// Made with [`Client::producer`](crate::Client::producer). It can be used from many tasks at
-/// once. Dropping it lets the broker know in the background, after what was published is answered;
-/// [`close`](Producer::close) does the same and waits.
+/// Created by [`Client::producer`](crate::Client::producer). A producer can be used from many tasks
+/// at once. Dropping it completes the outstanding publishes and closes it in the background;
+/// [`close`](Producer::close) also waits for that to finish.
 #[derive(Debug)]
 pub struct Producer {
     topic: String,
@@ -42,12 +38,13 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Publishes one message and waits until it is as durable as the topic promises.
+    /// Publishes one message and waits until it is stored with the topic's configured durability.
     ///
-    /// To publish many messages quickly, do not wait for each: see [`enqueue`](Self::enqueue).
+    /// For high throughput, use [`enqueue`](Self::enqueue), which does not wait for each message.
     ///
     /// # Errors
-    /// Why it is not stored, or that the broker did not say in time.
+    /// Fails if the message is rejected or times out. After a timeout, the message may or may not
+    /// have been stored.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -81,11 +78,11 @@ impl Producer {
         self.lane_of(None).put(&message).await?.await
     }
 
-    /// Publishes one message with everything that can go with it, and waits as
-    /// [`send`](Self::send) does.
+    /// Publishes a [`NewMessage`], which can carry a key and other metadata, and waits like
+    /// [`send`](Self::send).
     ///
     /// # Errors
-    /// As [`send`](Self::send).
+    /// See [`send`](Self::send).
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -99,12 +96,12 @@ impl Producer {
         self.enqueue(message).await?.await
     }
 
-    /// Puts a message into the next batch, and gives a [`Receipt`] to wait for its id with.
-    /// Waits only when the broker lets no more be under way.
+    /// Adds a message to the next batch and returns a [`Receipt`] that resolves to its id. Waits
+    /// only under backpressure, when the broker's flow-control window is full.
     ///
     /// # Errors
-    /// The message is too large or does not fit the producer's schema, the producer is over, or
-    /// there was no room in time.
+    /// Fails if the message is too large or does not match the producer's schema, if the producer
+    /// has failed permanently, or if the window stays full until the timeout.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -129,14 +126,14 @@ impl Producer {
         self.lane_of(message.routing_key).put(&message).await
     }
 
-    /// Puts messages into the next batches, and gives [`Receipts`] to wait for their ids with: for
-    /// many messages that are there at once it takes less than [`enqueue`](Self::enqueue) for
-    /// each. Those without a key all go to one partition, in their order. Waits only when the broker
-    /// lets no more be under way.
+    /// Adds several messages to the next batches and returns [`Receipts`] that resolve to their
+    /// ids. This is cheaper than calling [`enqueue`](Self::enqueue) for each.
+    ///
+    /// Messages without a key all go to one partition, in order. Waits only under backpressure.
     ///
     /// # Errors
-    /// As [`enqueue`](Self::enqueue), for the first one that is refused: those before it are
-    /// published all the same.
+    /// Fails like [`enqueue`](Self::enqueue) at the first message that is rejected. The messages
+    /// before it are still published.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -180,10 +177,10 @@ impl Producer {
         refusal.map_or(Ok(receipts), Err)
     }
 
-    /// Waits until everything published before is answered.
+    /// Waits until the broker has acknowledged or rejected every message enqueued so far.
     ///
     /// # Errors
-    /// Why one of the messages that were still waited for is not stored.
+    /// Returns the error of a message that was still outstanding and then failed.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -201,10 +198,10 @@ impl Producer {
         flushed
     }
 
-    /// Waits until everything is answered, then lets the broker know that this producer is gone.
+    /// Flushes the outstanding messages, then closes the producer on the broker.
     ///
     /// # Errors
-    /// As [`flush`](Self::flush). It is closed even so.
+    /// See [`flush`](Self::flush). The producer is closed even on error.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -217,12 +214,12 @@ impl Producer {
         self.lanes.iter().for_each(Lane::release);
         let tasks = std::mem::take(&mut self.tasks);
         let limit = self.lanes.first().map(|lane| lane.timeout()).unwrap_or_default();
-        // A broker that does not answer is left; it sees the stream end.
+        // Do not wait for an unresponsive broker; it will notice when the stream ends.
         let _ = tokio::time::timeout(limit, join_all(tasks)).await;
         flushed
     }
 
-    /// How many partitions it publishes to.
+    /// Returns the number of partitions that the producer publishes to.
     ///
     /// ```no_run
     /// # fn example(producer: danube_sdk::Producer) {
@@ -233,7 +230,7 @@ impl Producer {
         self.lanes.len()
     }
 
-    /// The topic, as it was given.
+    /// Returns the topic name that was passed to the builder.
     ///
     /// ```no_run
     /// # fn example(producer: danube_sdk::Producer) {
@@ -244,8 +241,8 @@ impl Producer {
         &self.topic
     }
 
-    /// What the broker wants a person to know who publishes there, such as that nobody is subscribed and
-    /// nothing is kept; as it was when the producer was opened.
+    /// Returns the warning that the broker sent when the producer was opened, if any; for example,
+    /// that the topic has no subscription and retains no messages.
     ///
     /// ```no_run
     /// # fn example(producer: danube_sdk::Producer) {
@@ -258,11 +255,11 @@ impl Producer {
         self.lanes.first().and_then(|lane| lane.warning())
     }
 
-    /// The schema that the broker put to its messages when it was opened, from the registry or from
-    /// memory; `None` where it has none.
+    /// Returns the schema that the broker assigned to this producer's messages, or `None` if there
+    /// is none. Schemas are cached after the first fetch.
     ///
     /// # Errors
-    /// What the registry said, or that it cannot be reached.
+    /// Fails if the schema registry rejects the request or is unreachable.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -283,8 +280,8 @@ impl Producer {
         self.validates.load(Ordering::Relaxed)
     }
 
-    /// Returns the schema that payloads are checked against. One that cannot be fetched does not stop
-    /// the producer: publishing needs no right to read schemas.
+    /// Returns the schema to validate payloads against. A failed fetch only disables validation,
+    /// because publishing does not require permission to read schemas.
     async fn schema_to_check(&self) -> Option<Arc<Schema>> {
         if !self.validates() {
             return None;
@@ -296,7 +293,7 @@ impl Producer {
         })
     }
 
-    /// Messages of one key always go to the same partition, the others in turn.
+    /// Chooses a partition: by hash for a message with a key, otherwise round-robin.
     fn lane_of(&self, key: Option<&str>) -> &Arc<Lane> {
         let count = self.lanes.len();
         let index = match key {

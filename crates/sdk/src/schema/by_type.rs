@@ -10,7 +10,8 @@ use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Number, Value};
 
-/// One datum in both forms. They have the same shape and differ only in the logical types.
+/// One Avro datum decoded twice: with logical types in natural form and as underlying values. Both
+/// trees have the same shape.
 #[derive(Clone, Copy)]
 pub(super) struct ByType<'de> {
     pub(super) natural: &'de Value,
@@ -113,7 +114,7 @@ impl<'de> IntoDeserializer<'de, Error> for ByType<'de> {
     }
 }
 
-/// The key of a map, which like those of `serde_json` also fills a number, a bool or an enum.
+/// A map key that, as in `serde_json`, can also deserialize into a number, a bool or an enum.
 #[derive(Clone, Copy)]
 struct Key<'de>(&'de str);
 

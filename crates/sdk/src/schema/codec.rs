@@ -1,6 +1,5 @@
-//! Payloads by the schema's own language.
-//!
-//! Law: what this writes the broker's check accepts, for both ask the same crate.
+//! Encodes, decodes and validates payloads with `danube-schema`. The broker validates with the same
+//! crate, so it accepts whatever this codec encodes.
 
 use super::by_type::ByType;
 use super::{read_json, write_json};
@@ -11,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
-/// A parsed definition, or why this library cannot read it.
+/// A parsed schema definition, or the error from parsing it.
 #[derive(Debug)]
 pub(super) struct Codec(Result<danube_schema::Schema, String>);
 
@@ -33,7 +32,8 @@ impl Codec {
         self.0.as_ref().map_err(Clone::clone)
     }
 
-    /// Checks a payload. A definition that this version cannot read is left to the broker.
+    /// Validates a payload. If this library cannot parse the definition, validation is left to the
+    /// broker.
     pub(super) fn validate(&self, payload: &[u8]) -> Result<(), String> {
         let Ok(schema) = &self.0 else { return Ok(()) };
         schema.validate(payload, &PayloadLimits::default()).map_err(|faults| first(&faults))
@@ -51,7 +51,8 @@ impl Codec {
         let schema = self.schema()?;
         let limits = PayloadLimits::default();
         match schema.kind() {
-            // Checked as it is written, so that numbers and the order of keys stay the value's own.
+            // Serialize first and validate the bytes, which preserves number formatting and key
+            // order.
             SchemaType::JsonSchema => {
                 let payload = write_json(value)?;
                 schema.validate(&payload, &limits).map_err(|faults| first(&faults))?;
@@ -103,7 +104,7 @@ impl Codec {
 
 fn first(faults: &[PayloadFault]) -> String {
     match faults {
-        [] => "it does not fit".to_owned(),
+        [] => "the payload does not match the schema".to_owned(),
         [fault] => fault.to_string(),
         [fault, rest @ ..] => format!("{fault} (and {} more)", rest.len()),
     }

@@ -1,4 +1,5 @@
-//! Payloads as JSON, for builds without the feature `schemas`: nothing is checked.
+//! Fallback codec for builds without the `schemas` feature: supports only JSON and validates
+//! nothing.
 
 use super::{read_json, write_json};
 use bytes::Bytes;
@@ -6,17 +7,17 @@ use danube_wire::proto::stream::GetSchemaResponse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// What the schema is written in.
+/// A JSON-only codec. Holds the name of the schema type.
 #[derive(Debug)]
 pub(super) struct Codec(String);
 
 impl Codec {
-    pub(super) fn of(found: &GetSchemaResponse) -> Codec {
+    pub(super) fn from_response(found: &GetSchemaResponse) -> Codec {
         Codec(found.schema_type.clone())
     }
 
     fn unknown(&self) -> String {
-        format!("it is `{}`, which needs the feature `schemas` of danube-sdk", self.0)
+        format!("schema type `{}` requires the `schemas` feature of danube-sdk", self.0)
     }
 
     pub(super) fn validate(&self, _payload: &[u8]) -> Result<(), String> {

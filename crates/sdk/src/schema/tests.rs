@@ -1,4 +1,4 @@
-//! Values through schemas and back.
+//! Round-trip tests for encoding and decoding with schemas.
 
 use super::*;
 

@@ -1,9 +1,8 @@
-//! The brokers behind one service address: where a topic is served, and the connections there.
+//! Topic lookup, and the channels and sessions to the brokers behind one service address. A client
+//! has at most one session per broker.
 //!
-//! A lookup that fails is no error: the broker that was asked may well make the topic. Where the
-//! answer says `proxy`, every call names the broker it is meant for in a header.
-//!
-//! Law: one session with each broker carries everything of a client.
+//! A failed lookup is not an error, because the broker that was queried may create the topic. If a
+//! lookup response sets `proxy`, every call names its target broker in a header.
 
 use crate::connection::Options;
 use crate::error::Error;
@@ -24,39 +23,41 @@ use std::time::{Duration, Instant};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
-/// Says that this client goes to the broker that serves a topic.
+/// Request header that declares that this client connects directly to the broker that serves a
+/// topic.
 const NATIVE_HEADER: &str = "x-danube-native";
-/// Names the broker a call is meant for, where something stands between.
+/// Request header that names the target broker of a call through a proxy.
 const BROKER_HEADER: &str = "x-danube-broker-url";
 
-/// How long a broker may be silent before the next one is asked as well.
+/// Time to wait for a broker's lookup response before also querying the next broker.
 const HEDGE: Duration = Duration::from_millis(500);
 
-/// The brokers, shared by a client and everything that it opened.
+/// The brokers and connections that a client shares with its producers and consumers.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     url: String,
     pub(crate) options: Options,
-    /// The other brokers of its cluster, as the last lookup named them.
+    /// URLs of the other brokers in the cluster, from the last lookup response.
     others: Mutex<Vec<String>>,
-    /// The only broker, if the last lookup said so. It becomes one of several only by a restart, which ends its sessions.
+    /// Route to the broker if the last lookup reported it as standalone, which lets later lookups
+    /// be skipped. It can join a cluster only by restarting, which ends its sessions.
     alone: Mutex<Option<Route>>,
     channels: Mutex<HashMap<String, Channel>>,
     links: Mutex<HashMap<Route, Arc<Link>>>,
     pub(crate) schemas: Known,
 }
 
-/// The broker that serves one topic partition.
+/// The address of the broker that serves a topic partition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Route {
-    /// Where to connect.
+    /// URL to connect to: the broker or a proxy in front of it.
     pub(crate) connect_url: String,
-    /// Who it is.
+    /// URL that identifies the broker.
     pub(crate) broker_url: String,
     proxied: bool,
 }
 
-/// Whether this names many topics.
+/// Returns whether `topic` is a wildcard pattern.
 pub(crate) fn is_pattern(topic: &str) -> bool {
     topic.contains('*')
 }
@@ -68,7 +69,8 @@ fn lookup(topic: &str) -> Request<proto::TopicLookupRequest> {
     request
 }
 
-/// Whether another broker may know better: this one is gone, starts or stops.
+/// Returns whether the status means that the broker is down, starting or stopping, so that another
+/// broker should be tried.
 fn is_no_answer(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) || status.source().is_some()
 }
@@ -79,23 +81,23 @@ impl Cluster {
         Cluster { url, options, others, alone, channels, links, schemas: Known::default() }
     }
 
-    /// The service address.
+    /// Returns the service address that the client was configured with.
     pub(crate) fn url(&self) -> &str {
         &self.url
     }
 
-    /// The connection to `url`, made when there is none yet. It mends itself.
+    /// Returns the channel to `url`, connecting on first use. The channel reconnects automatically.
     pub(crate) async fn channel(&self, url: &str) -> Result<Channel, Error> {
         if let Some(channel) = self.channels.lock().get(url) {
             return Ok(channel.clone());
         }
         let channel = self.options.connector.connect(url).await?;
-        // Two may have connected at once; the second connection is let go.
+        // If two tasks connected concurrently, the second connection is dropped.
         Ok(self.channels.lock().entry(url.to_owned()).or_insert(channel).clone())
     }
 
-    /// The partitions of `topic`, by index; the topic itself when it is plain, nothing when no
-    /// broker knows it.
+    /// Returns the partition names of `topic` in index order: the topic's own name if it is not
+    /// partitioned, and none if it does not exist.
     pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
         let ask = |mut discovery: DiscoveryClient| async move {
             discovery.topic_partitions(lookup(topic)).await
@@ -106,7 +108,7 @@ impl Cluster {
         })
     }
 
-    /// [`partitions`](Self::partitions), asked again while nobody answers and a call may last.
+    /// Calls [`partitions`](Self::partitions), and retries transient errors until the call timeout.
     pub(crate) async fn partitions_persistently(&self, topic: &str) -> Result<Vec<String>, Error> {
         let give_up_at = Instant::now() + self.options.call_timeout;
         let mut failures = 0;
@@ -115,7 +117,7 @@ impl Cluster {
             let pause = self.options.pause(failures);
             match self.partitions(topic).await {
                 Err(why) if why.is_retryable() && Instant::now() + pause < give_up_at => {
-                    tracing::debug!(error = %why, topic, "partitions are asked for again");
+                    tracing::debug!(error = %why, topic, "partition lookup failed; retrying");
                     tokio::time::sleep(pause).await;
                 }
                 answer => return answer,
@@ -123,7 +125,8 @@ impl Cluster {
         }
     }
 
-    /// The broker that serves `topic`, or else the first one that answers; any broker finds the topics of a pattern.
+    /// Returns the route to the broker that serves `topic`, or else to the first broker that
+    /// responds. Any broker can resolve a pattern.
     pub(crate) async fn route(&self, topic: &str) -> Result<Route, Error> {
         let is_in_session =
             |route: &Route| self.links.lock().get(route).is_some_and(|link| !link.is_ended());
@@ -149,8 +152,10 @@ impl Cluster {
         Ok(route)
     }
 
-    /// What the first broker says that answers, with its address. The service address is asked first; each of the others once
-    /// the one before has failed or been silent for a moment. Where all fail, what came of the service address.
+    /// Sends a hedged discovery RPC and returns the first response with the URL of its broker.
+    ///
+    /// The service address is tried first, then each other broker once the previous one has failed
+    /// or `HEDGE_DELAY` has passed. If all fail, returns the service address's error.
     async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         ask: impl Fn(DiscoveryClient) -> F,
@@ -175,14 +180,19 @@ impl Cluster {
                     return Ok((url, answer));
                 }
                 Ok(Some((url, failed))) if url == self.url => first = Some(failed),
-                Ok(None) => return Ok((self.url.clone(), first.expect("it was asked")?)),
+                Ok(None) => {
+                    return Ok((
+                        self.url.clone(),
+                        first.expect("the service address is always queried")?,
+                    ));
+                }
                 Ok(Some(_)) | Err(_) => {}
             }
             asked.extend(others.next().map(one));
         }
     }
 
-    /// Remembers the brokers that an answer names.
+    /// Stores the broker list from the metadata of a lookup response.
     fn learn(&self, answer: &MetadataMap) {
         if let Some(urls) = answer.get(BROKERS).and_then(|urls| urls.to_str().ok()) {
             let others = urls.split(',').filter(|url| *url != self.url);
@@ -190,12 +200,13 @@ impl Cluster {
         }
     }
 
-    /// Its broker may have restarted.
+    /// Clears the cached standalone route when a session ends, because the broker may have
+    /// restarted into a cluster.
     pub(crate) fn session_ended(&self) {
         *self.alone.lock() = None;
     }
 
-    /// The session with the broker of `route`, begun when there is none.
+    /// Returns the session with the broker of `route`, starting one if none is open.
     pub(crate) fn link(self: &Arc<Cluster>, route: &Route) -> Arc<Link> {
         let mut links = self.links.lock();
         if let Some(link) = links.get(route)
@@ -211,12 +222,12 @@ impl Cluster {
 }
 
 impl Route {
-    /// To a broker that is asked itself.
+    /// Returns a route that connects to `url` without a proxy.
     pub(crate) fn direct(url: &str) -> Route {
         Route { connect_url: url.to_owned(), broker_url: url.to_owned(), proxied: false }
     }
 
-    /// A request to the broker of this route.
+    /// Wraps `message` in a request, with the target broker header if the route uses a proxy.
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let header = self.proxied.then(|| self.broker_url.parse().ok()).flatten();

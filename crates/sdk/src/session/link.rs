@@ -1,11 +1,10 @@
-//! The one session from this client to one broker, shared by all its producers and consumers.
+//! The streaming session between a client and one broker, shared by all its producers and
+//! consumers.
 //!
-//! The sending half is pulled: whenever the connection takes more, it asks [`Outbox`], which
-//! gathers what everybody has ready into one frame. So batches grow by themselves while
-//! the connection is busy, and messages wait nowhere but with their producer. [`pace`] says when a frame is
-//! worth sending.
-//!
-//! Law: an answer reaches whom it names, or nobody.
+//! Sending is pull-based: when the connection can take more data, it polls [`Outbox`], which
+//! gathers everything that is ready into one frame. Batches therefore grow while the connection is
+//! busy, and messages are buffered only in their producer. [`pace`] decides when a frame is worth
+//! sending. A response for a producer or consumer that has left the session is dropped.
 
 mod pace;
 
@@ -29,21 +28,23 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{Sleep, sleep_until};
 
-/// Largest frame that is taken, in bytes: a message may be large, and many producers answered at once.
+/// Maximum size of an incoming frame in bytes. It must allow for large messages and for responses
+/// to many producers at once.
 const FRAME_LEN_MAX: usize = 64 * 1024 * 1024;
 
-/// How long a session stays after the last one has closed: who opens one producer after the other begins no session for each.
+/// How long a session stays open after its last producer or consumer closes, so that short-lived
+/// producers can reuse it.
 const UNUSED_MAX: Duration = Duration::from_secs(1);
 
-/// What has a number in a session.
+/// A map keyed by the number of a producer, consumer or delivery queue within a session.
 pub(crate) type ByNumber<T> = HashMap<u32, T, foldhash::fast::RandomState>;
 
-/// See the module documentation.
+/// A bidirectional stream to one broker that multiplexes producers and consumers.
 #[derive(Debug)]
 pub(crate) struct Link {
     route: Route,
     state: Mutex<State>,
-    /// Nobody wants the session any more.
+    /// Stops the session's task.
     stop: Notify,
 }
 
@@ -51,22 +52,22 @@ pub(crate) struct Link {
 struct State {
     lanes: ByNumber<Arc<Lane>>,
     members: ByNumber<Arc<Member>>,
-    /// What consumers have joined, by the broker's numbers.
+    /// The delivery queues of joined topics, by broker-assigned number.
     queues: ByNumber<Arc<Queue>>,
     last_number: u32,
-    /// Those that have something to send; each at most once.
+    /// Producers and consumers that have data to send, without duplicates.
     ready: VecDeque<Speaker>,
     pace: Pace,
-    /// Consumers whose acks wait for others until then; each at most once.
+    /// Linger deadlines of pending acks, each with its consumer number, earliest first.
     lingering: BinaryHeap<Reverse<(Instant, u32)>>,
     outbox: Option<Waker>,
-    /// When it ends, unless somebody joins before.
+    /// Time at which the idle session closes unless a producer or consumer joins it.
     unused_until: Option<Instant>,
     is_ended: bool,
     last_answer: Instant,
 }
 
-/// Who has something to send.
+/// A producer or consumer that has data to send.
 #[derive(Debug)]
 pub(crate) enum Speaker {
     Producer(Arc<Lane>),
@@ -79,7 +80,7 @@ impl State {
         self.pace.taken();
     }
 
-    /// The sending half, if it waits and has a frame to send.
+    /// Takes the outbox's waker if it is waiting and a frame is due.
     fn wake_if_due(&mut self) -> Option<Waker> {
         self.outbox.take_if(|_| self.pace.is_due(self.ready.len()))
     }
@@ -89,7 +90,7 @@ impl State {
         (!self.is_ended).then_some(self.last_number)
     }
 
-    /// Without anybody it stays for a moment.
+    /// Starts the idle timeout if the session has no producers or consumers.
     fn wait_if_unused(&mut self) -> Option<Waker> {
         if !self.lanes.is_empty() || !self.members.is_empty() {
             return None;
@@ -98,7 +99,8 @@ impl State {
         self.outbox.take()
     }
 
-    /// After trouble, whoever comes next begins another session.
+    /// Ends the session immediately if it is unused. Called after a failure, so that the next
+    /// attempt starts a new session.
     fn end_if_unused(&mut self) -> Option<Waker> {
         if !self.lanes.is_empty() || !self.members.is_empty() {
             return None;
@@ -109,14 +111,14 @@ impl State {
 }
 
 impl Link {
-    /// Begins a session with the broker of `route`.
+    /// Opens a session with the broker of `route` in a background task.
     pub(crate) fn start(cluster: &Arc<Cluster>, route: Route) -> Arc<Link> {
         let link = Link::new(route);
         tokio::spawn(Arc::clone(&link).run(Arc::clone(cluster)));
         link
     }
 
-    /// A session that nobody has begun.
+    /// Creates the session state without connecting.
     pub(crate) fn new(route: Route) -> Arc<Link> {
         let state = State {
             lanes: ByNumber::default(),
@@ -134,19 +136,19 @@ impl Link {
         Arc::new(Link { route, state: Mutex::new(state), stop: Notify::new() })
     }
 
-    /// Whether nobody can join any more.
+    /// Returns whether the session has ended and accepts no more producers or consumers.
     pub(crate) fn is_ended(&self) -> bool {
         self.state.lock().is_ended
     }
 
-    /// Changes something, then wakes the sending half if it waits for it.
+    /// Modifies the state, then wakes the returned waker after releasing the lock.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> (T, Option<Waker>)) -> T {
         let (changed, waker) = change(&mut self.state.lock());
         waker.into_iter().for_each(Waker::wake);
         changed
     }
 
-    /// Takes a producer in and gives it a number; `None` when the session is over.
+    /// Registers a producer and returns its number, or `None` if the session has ended.
     pub(crate) fn add_producer(&self, lane: &Arc<Lane>) -> Option<u32> {
         let mut state = self.state.lock();
         let number = state.number()?;
@@ -154,7 +156,8 @@ impl Link {
         Some(number)
     }
 
-    /// Takes a consumer in, made for its number; `None` when the session is over.
+    /// Registers the consumer that `make` builds from its assigned number. Returns `None` if the
+    /// session has ended.
     pub(crate) fn add_consumer(
         &self,
         make: impl FnOnce(u32) -> Arc<Member>,
@@ -166,8 +169,10 @@ impl Link {
         Some(member)
     }
 
-    /// Somebody has something to send; `None` is one that has said so before, with less haste. Answers whom to wake once the
-    /// caller holds no lock.
+    /// Adds a sender to the ready list. Pass `None` to raise the urgency of a sender that is
+    /// already on it.
+    ///
+    /// The caller must wake the returned waker after releasing its locks.
     #[must_use]
     pub(crate) fn mark(&self, speaker: Option<Speaker>, haste: Haste) -> Option<Waker> {
         let mut state = self.state.lock();
@@ -176,7 +181,7 @@ impl Link {
         state.wake_if_due()
     }
 
-    /// A consumer has something to send at `until`, or together with something else.
+    /// Schedules a consumer's pending acks to be sent no later than `until`.
     pub(crate) fn linger(&self, consumer: u32, until: Instant) {
         self.change(|state| {
             let is_first = state.lingering.peek().is_none_or(|Reverse((first, _))| until < *first);
@@ -185,14 +190,15 @@ impl Link {
         });
     }
 
-    /// A producer gives up on being answered. If nobody was answered for `silence_max`, the
-    /// session itself is to blame and ends.
+    /// Removes a producer that timed out. Ends the whole session if the broker has sent nothing for
+    /// `silence_max`.
     pub(crate) fn leave(&self, producer: u32, silence_max: Duration) {
         self.state.lock().lanes.remove(&producer);
         self.end_if_silent(silence_max);
     }
 
-    /// As [`leave`](Self::leave), for a consumer.
+    /// Removes a consumer that timed out. Ends the whole session if the broker has sent nothing for
+    /// `silence_max`.
     pub(crate) fn leave_consumer(&self, consumer: u32, silence_max: Duration) {
         self.forget_consumer(consumer);
         self.end_if_silent(silence_max);
@@ -306,7 +312,8 @@ impl Link {
                 member.closed();
             }
         }
-        // Last, so that those who were answered have had the time to say more.
+        // Update the pacer last, so that the senders that got responses have had time to enqueue
+        // more.
         self.change(|state| {
             state.last_answer = now;
             state.pace.answered(answers);
@@ -322,7 +329,8 @@ impl Link {
         self.state.lock().members.get(&number).cloned()
     }
 
-    /// The answers whose addressee is still there, each with that one; the lock is taken once for all of them.
+    /// Pairs each response with its recipient under one lock, and drops responses whose recipient
+    /// is gone.
     fn find<A, T>(
         &self,
         answers: Vec<A>,
@@ -346,16 +354,18 @@ impl Link {
     }
 }
 
-/// The frames of a link, gathered when they are asked for.
+/// The stream of a session's outgoing frames. Each frame is assembled when the connection polls for
+/// it.
 struct Outbox {
     link: Arc<Link>,
-    /// Those whose turn has come. They are taken together, so that the application does not wait for the link's lock.
+    /// Senders taken from the ready list. They are taken in bulk to keep the session lock free for
+    /// application threads.
     speakers: VecDeque<Speaker>,
-    /// Ends when the first of what waits may wait no more, or the session.
+    /// Fires at the earliest pacing, linger or idle deadline.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-/// What there is to do for the sending half.
+/// The next action of the outgoing frame stream.
 enum Next {
     Gather,
     Wait(Option<Instant>),
@@ -374,7 +384,7 @@ impl Outbox {
             && until <= now
         {
             state.lingering.pop();
-            // One that has left has nothing to say.
+            // A consumer that has left the session is skipped.
             self.speakers.extend(state.members.get(&consumer).cloned().map(Speaker::Consumer));
         }
         if !self.speakers.is_empty() || state.pace.is_due(state.ready.len()) {
@@ -390,7 +400,8 @@ impl Outbox {
         Next::Wait([held_until, lingers, state.unused_until].into_iter().flatten().min())
     }
 
-    /// A frame that is sent anyway takes along those who have come while it was made.
+    /// Returns the next sender for the current frame, including those that became ready while it
+    /// was being assembled.
     fn next_speaker(&mut self) -> Option<Speaker> {
         if self.speakers.is_empty() {
             self.link.state.lock().take_ready(&mut self.speakers);
@@ -398,7 +409,7 @@ impl Outbox {
         self.speakers.pop_front()
     }
 
-    /// What the speakers have to say, as far as it goes into one frame.
+    /// Collects data from the ready senders until the frame is full.
     fn gather(&mut self, now: Instant) -> ClientFrame {
         let batches = Vec::with_capacity(self.speakers.len());
         let mut frame = ClientFrame { batches, ..ClientFrame::default() };

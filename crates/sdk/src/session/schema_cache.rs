@@ -11,15 +11,15 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Versions that are remembered; beyond them all are forgotten and fetched again.
+/// Maximum number of cached schema versions. The cache is cleared when it is full.
 const KNOWN_MAX: usize = 4_096;
 
-/// The versions that were fetched.
+/// Schemas fetched from the registry, keyed by id and version.
 #[derive(Debug, Default)]
 pub(crate) struct Known(Mutex<HashMap<(u64, u32), Arc<Schema>>>);
 
 impl Cluster {
-    /// Version `version` of the schema `id`, fetched when it is not known yet.
+    /// Returns a version of schema `id` from the cache, or fetches it.
     pub(crate) async fn schema(&self, id: u64, version: u32) -> Result<Arc<Schema>, Error> {
         if let Some(schema) = self.schemas.0.lock().get(&(id, version)) {
             return Ok(Arc::clone(schema));
@@ -27,12 +27,12 @@ impl Cluster {
         self.fetch_schema(Which::SchemaId(id), Some(version)).await
     }
 
-    /// The latest version of the schema `id`.
+    /// Fetches the latest version of schema `id`.
     pub(crate) async fn latest_schema(&self, id: u64) -> Result<Arc<Schema>, Error> {
         self.fetch_schema(Which::SchemaId(id), None).await
     }
 
-    /// A version of `subject`, the latest when none is named.
+    /// Fetches a version of `subject`, or the latest if `version` is `None`.
     pub(crate) async fn schema_of_subject(
         &self,
         subject: &str,

@@ -1,6 +1,8 @@
-//! Tasks: submitting, cancelling, resuming and scheduling them here; running them in [`worker`], waiting for one in [`request`].
+//! Submits, cancels, resumes and schedules tasks. [`worker`] runs them, and [`request`] waits for
+//! their replies.
 //!
-//! Law: a topic that these calls have to make is a `task_queue`, so what is submitted before its first worker is not lost.
+//! A topic that these calls create is a `task_queue`, so tasks submitted before the first worker
+//! starts are retained.
 
 mod options;
 mod request;
@@ -19,12 +21,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
-/// When the broker publishes a message; for [`Client::schedule`].
+/// The times at which the broker publishes a recurring message. See [`Client::schedule`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Schedule(proto::Schedule);
 
 impl Schedule {
-    /// By five fields such as `30 6 * * MON-FRI`, in a time zone such as `Europe/Vienna` or `UTC`.
+    /// Creates a schedule from a five-field cron expression such as `30 6 * * MON-FRI`, in a time
+    /// zone such as `Europe/Vienna` or `UTC`.
     pub fn cron(fields: &str, timezone: &str) -> Schedule {
         Schedule(proto::Schedule {
             cron: Some(fields.into()),
@@ -33,7 +36,8 @@ impl Schedule {
         })
     }
 
-    /// At every multiple of `interval`, which is a second at least.
+    /// Creates a schedule that fires at every multiple of `interval`, which must be at least one
+    /// second.
     pub fn every(interval: Duration) -> Schedule {
         Schedule(proto::Schedule {
             every: Some(format!("{}ms", millis(interval))),
@@ -43,10 +47,12 @@ impl Schedule {
 }
 
 impl Client {
-    /// Hands in a task, and returns once it is stored. Its id, as text, names it to everybody.
+    /// Submits a task and returns once it is stored. The text form of the returned id identifies
+    /// the task in other calls.
     ///
     /// # Errors
-    /// What the broker said, or that it could not be reached in time; so for the other calls about tasks.
+    /// Fails if the broker rejects the call or is unreachable for the call timeout. The other task
+    /// calls fail in the same way.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -61,8 +67,10 @@ impl Client {
         self.send(&*self.queue(topic).await?, message).await
     }
 
-    /// Cancels a tree on a topic, or the task that `root` names with its tree. From its return on nothing of it starts there. Tells
-    /// how many tasks were taken from their workers.
+    /// Cancels a task tree on a topic. If `root` is a task id, cancels that task and its tree.
+    ///
+    /// Once this returns, no task of the tree starts on that topic. Returns the number of running
+    /// tasks that were interrupted.
     pub async fn cancel_task_tree(
         &self,
         topic: &str,
@@ -80,7 +88,8 @@ impl Client {
             .interrupted)
     }
 
-    /// Has a parked task, such as `/default/jobs@17`, go on with an answer.
+    /// Resumes a parked task, given by an id such as `/default/jobs@17`, and passes `answer` to its
+    /// next run.
     pub async fn resume(&self, task: &str, answer: impl Into<Vec<u8>>) -> Result<(), Error> {
         let topic = task.split('@').next().unwrap_or_default();
         let request = proto::ResumeTaskRequest {
@@ -93,7 +102,8 @@ impl Client {
             .map(drop)
     }
 
-    /// Has the broker publish `message`, whose payload is text, again and again. Saying the same once more changes nothing.
+    /// Creates or replaces a schedule on which the broker publishes `message`. The payload must be
+    /// UTF-8. The call is idempotent.
     pub async fn schedule(
         &self,
         topic: &str,
@@ -155,7 +165,7 @@ impl Client {
         Ok(())
     }
 
-    /// The way to a topic of tasks.
+    /// Returns the cached producer for a task topic. Creates the topic if it does not exist.
     async fn queue(&self, topic: &str) -> Result<Arc<Outlet>, Error> {
         let open = async {
             Box::pin(self.create_queue(topic)).await?;
@@ -167,7 +177,8 @@ impl Client {
         self.opened.outlets.get(topic, open).await
     }
 
-    /// The way to a topic of replies.
+    /// Returns the cached producer for a reply topic. Creates a non-reliable topic if it does not
+    /// exist.
     async fn reply_outlet(&self, topic: &str) -> Result<Arc<Outlet>, Error> {
         let open = async {
             Ok(Outlet {
@@ -179,7 +190,8 @@ impl Client {
     }
 
     async fn send(&self, outlet: &Outlet, message: NewMessage) -> Result<MessageId, Error> {
-        // A producer may be over for good, with its topic.
+        // The producer may have failed permanently, for example if its topic was deleted, so evict
+        // it on error.
         outlet
             .producer
             .send_message(message)
@@ -187,7 +199,8 @@ impl Client {
             .inspect_err(|_| self.opened.outlets.forget(outlet.producer.topic()))
     }
 
-    /// Makes a call at the broker of `topic`, again and again while nobody answers and a call may last.
+    /// Sends an RPC to the broker that serves `topic`. Retries transient errors until the call
+    /// timeout.
     async fn ask<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         topic: &str,
@@ -203,7 +216,11 @@ impl Client {
                 let answer =
                     cluster.options.call(call(tasks, route.request(request.clone()))).await;
                 answer.map_err(|status| {
-                    Error::from_status(&route.connect_url, &format!("tasks of `{topic}`"), &status)
+                    Error::from_status(
+                        &route.connect_url,
+                        &format!("task request for topic `{topic}`"),
+                        &status,
+                    )
                 })
             };
             failures += 1;

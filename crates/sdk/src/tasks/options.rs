@@ -1,29 +1,31 @@
-//! What a message may ask of its queue. Each of these is an attribute that any client can set.
+//! Task options of a message: delay, priority, fairness, limits and deduplication. Each option is
+//! an attribute that any client can set.
 
 use crate::message::{NewMessage, millis, now_ms};
 use danube_core::task::{Keep, Priority, attribute};
 use std::time::Duration;
 
 impl NewMessage {
-    /// It is not delivered before so much time has passed, by this machine's clock.
+    /// Delays delivery by `delay`, measured from now on the local clock.
     #[must_use]
     pub fn delay(self, delay: Duration) -> NewMessage {
         self.deliver_at_ms(now_ms().saturating_add(millis(delay)).saturating_add(1))
     }
 
-    /// It is not delivered before this time, in milliseconds since the Unix epoch.
+    /// Delays delivery until the given time, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn deliver_at_ms(self, at_ms: u64) -> NewMessage {
         self.attribute(attribute::DELIVER_AT, at_ms.to_string())
     }
 
-    /// How soon it goes, in a shared subscription.
+    /// Sets the dispatch priority of the message in a shared subscription.
     #[must_use]
     pub fn priority(self, priority: Priority) -> NewMessage {
         self.attribute(attribute::PRIORITY, priority.as_str())
     }
 
-    /// Whose work it is: keys take turns, in a shared subscription. It is the routing key as well, unless there is one.
+    /// Sets the fairness key, such as a tenant id. A shared subscription takes turns between keys.
+    /// The key also becomes the routing key if none is set.
     #[must_use]
     pub fn fairness_key(self, key: impl Into<String>) -> NewMessage {
         let key = key.into();
@@ -31,44 +33,46 @@ impl NewMessage {
         routed.attribute(attribute::FAIRNESS_KEY, key)
     }
 
-    /// The share of its key; others have 1. For this and the limits of a key, the topic's word counts first.
+    /// Sets the relative dispatch share of the message's fairness key (default 1). The topic's
+    /// configuration takes precedence for the weight and for the other per-key limits.
     #[must_use]
     pub fn weight(self, weight: u32) -> NewMessage {
         self.attribute(attribute::WEIGHT, weight.to_string())
     }
 
-    /// Most tasks of its key that run at a time.
+    /// Limits how many tasks with this message's fairness key run at the same time.
     #[must_use]
     pub fn concurrency(self, max: u32) -> NewMessage {
         self.attribute(attribute::CONCURRENCY, max.to_string())
     }
 
-    /// Most cost units of its key that start in a period.
+    /// Limits how many cost units with this message's fairness key start per `period`.
     #[must_use]
     pub fn rate(self, units: u32, period: Duration) -> NewMessage {
         self.attribute(attribute::RATE, format!("{units}/{}ms", millis(period)))
     }
 
-    /// What it counts for in fairness and rates (default 1).
+    /// Sets how many units the message counts for in fair dispatch and rate limits (default 1).
     #[must_use]
     pub fn cost(self, units: u32) -> NewMessage {
         self.attribute(attribute::COST, units.to_string())
     }
 
-    /// Messages with this key are the same job; `keep` says which of them runs. Where the topic has partitions they need one
-    /// routing key, too.
+    /// Sets the deduplication key. Messages with the same key are one job, and `keep` selects which
+    /// of them runs. On a partitioned topic they must also share a routing key.
     #[must_use]
     pub fn dedup(self, key: impl Into<String>, keep: Keep) -> NewMessage {
         self.attribute(attribute::DEDUP_KEY, key).attribute(attribute::DEDUP_KEEP, keep.as_str())
     }
 
-    /// How long the first submit of a job keeps out others (default: as the topic says).
+    /// Sets how long the first submission of a job suppresses duplicates. The default is the
+    /// topic's setting.
     #[must_use]
     pub fn dedup_window(self, window: Duration) -> NewMessage {
         self.attribute(attribute::DEDUP_WINDOW, millis(window).to_string())
     }
 
-    /// The tree that it belongs to, and is cancelled with.
+    /// Assigns the message to a task tree. Cancelling the tree cancels the message.
     #[must_use]
     pub fn root(self, root: impl Into<String>) -> NewMessage {
         self.attribute(attribute::ROOT, root)

@@ -1,9 +1,8 @@
-//! Request and reply: a task whose submitter waits.
+//! Request-reply: submits a task and waits for its reply.
 //!
-//! A client has one subscription for each topic of replies, however many requests there are. The broker is asked about a request
-//! only where it takes long, so a quick one costs two publishes.
-//!
-//! Law: a correlation id cannot be guessed, and counts once.
+//! A client shares one subscription per reply topic among all its requests, and matches replies by
+//! a random, single-use correlation id. It polls the broker only about slow requests, so a fast one
+//! costs two publishes.
 
 use super::proto;
 use crate::message::{millis, now_ms};
@@ -18,10 +17,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How long a sign of a responder counts, and the pause between two questions about a request.
+/// Interval between status polls for a pending request. Also how long a reply counts as evidence
+/// that the topic has a responder.
 const PROBE: Duration = Duration::from_millis(250);
 
-/// A place among those who wait, by its correlation id.
+/// Registration of a pending request under its correlation id. Dropping it unregisters the request.
 struct Place(Arc<Replies>, String);
 
 impl Drop for Place {
@@ -31,11 +31,14 @@ impl Drop for Place {
 }
 
 impl Client {
-    /// Publishes a request and waits for its reply, with the arguments of the official client. `reply_topic` should keep nothing,
-    /// and is made so where there is none.
+    /// Publishes a request and waits for its reply. The arguments match those of the upstream
+    /// Danube client.
+    ///
+    /// `reply_topic` should be non-reliable, and is created as such if it does not exist.
     ///
     /// # Errors
-    /// [`Error::NoResponder`], [`Error::ResponderLost`], [`Error::Failed`], [`Error::Timeout`], and those of a publish.
+    /// Returns [`Error::NoResponder`], [`Error::ResponderLost`], [`Error::Failed`],
+    /// [`Error::Timeout`], or any publish error.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -57,7 +60,8 @@ impl Client {
         self.request(topic, reply_topic, request, timeout).await
     }
 
-    /// The same for a message with all that it may ask of its queue.
+    /// Publishes a request and waits for its reply like [`request_reply`](Self::request_reply), but
+    /// takes a [`NewMessage`], which can carry task options.
     pub async fn request(
         &self,
         topic: &str,
@@ -116,7 +120,8 @@ impl Client {
         }
     }
 
-    /// Returns when no reply is to be expected any more. One may still be on its way when the task has ended, so that is asked twice.
+    /// Polls the broker and returns once no reply can be expected. A reply may still be in transit
+    /// when its task ends, so the broker must report the loss twice.
     async fn lost(&self, id: &MessageId) {
         let mut times = 0;
         while times < 2 {
@@ -154,7 +159,7 @@ impl Client {
                     .attribute(attribute::CORRELATION_ID)
                     .and_then(|id| known.lock().remove(id))
                 {
-                    // Its time may be up.
+                    // The request may have timed out.
                     let _ = tell.send(reply);
                 }
             }

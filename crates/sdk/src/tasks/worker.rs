@@ -1,6 +1,7 @@
-//! A function that is run for each task, with its lease kept meanwhile.
+//! Workers: run a handler for each task and extend the task's lease while it runs.
 //!
-//! Law: it runs for as long as its lease is held, through broken connections and restarts of the broker, and no longer.
+//! Invariant: a handler runs only as long as its lease is held. Reconnects and broker restarts do
+//! not interrupt it.
 
 use crate::message::millis;
 use crate::session::consumer::{Lease, Leases, Word};
@@ -16,31 +17,32 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{RwLock, Semaphore};
 
-/// Why a task has failed.
+/// The error that a task handler returns.
 type Failure = Box<dyn StdError + Send + Sync>;
 
-/// What has become of a task that did not fail.
+/// The result of a task handler that did not fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done. A request gets an empty reply.
+    /// The task is complete. If it is a request, the caller receives an empty reply.
     Done,
-    /// It is done, and this is the reply, if it is a request.
+    /// The task is complete. If it is a request, the caller receives this payload as the reply.
     Reply(Bytes),
-    /// It waits for a person, and is run again with the [answer](Message::answer) and its checkpoint.
+    /// The task is suspended until it is resumed, for example after a human approval. It then runs
+    /// again with the [answer](Message::answer) and its checkpoint.
     Park(Park),
 }
 
-/// How a task waits for a person.
+/// Describes why and for how long a task is suspended. See [`Outcome::Park`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Park(proto::Park);
 
 impl Park {
-    /// Until somebody resumes it; `reason` is what they are shown.
+    /// Suspends the task until it is resumed. `reason` is shown to the user who can resume it.
     pub fn new(reason: impl Into<String>) -> Park {
         Park(proto::Park { reason: reason.into(), ..proto::Park::default() })
     }
 
-    /// But no longer than this; then `default` is the answer.
+    /// Limits the suspension to `limit`, after which the task resumes with `default` as its answer.
     #[must_use]
     pub fn at_most(self, limit: Duration, default: impl Into<Vec<u8>>) -> Park {
         Park(proto::Park {
@@ -51,7 +53,7 @@ impl Park {
     }
 }
 
-/// A task in a worker's hands. It is its [`Message`], too.
+/// A task that a worker is running. Dereferences to its [`Message`].
 #[derive(Debug, Clone)]
 pub struct Task {
     lease: Arc<Lease>,
@@ -67,15 +69,16 @@ impl Deref for Task {
 }
 
 impl Task {
-    /// Its name, such as `/default/jobs@17`.
+    /// Returns the task id, such as `/default/jobs@17`.
     pub fn id(&self) -> String {
         format!("{}@{}", self.topic(), self.offset())
     }
 
-    /// Says how far it has come, and leaves up to 64 KiB for the next attempt. Returns once that is as durable as the task.
+    /// Reports progress, and optionally saves a checkpoint of up to 64 KiB for the next attempt.
+    /// Returns once the report is as durable as the task.
     ///
     /// # Errors
-    /// [`Error::LeaseLost`], or why the checkpoint is not kept.
+    /// Returns [`Error::LeaseLost`], or the reason why the checkpoint was not saved.
     pub async fn progress(
         &self,
         status: impl Into<String>,
@@ -94,26 +97,28 @@ impl Task {
         self.lease.say(&Word::Report(report)).await.map(drop)
     }
 
-    /// Submits a task below this one, in its tree.
+    /// Submits a child task in this task's tree.
     ///
     /// # Errors
-    /// As [`Client::submit`].
+    /// See [`Client::submit`].
     pub async fn submit(&self, topic: &str, message: NewMessage) -> Result<MessageId, Error> {
         let root = self.attribute(attribute::ROOT).map_or_else(|| self.id(), str::to_owned);
         self.client.submit(topic, message.root(root).attribute(attribute::PARENT, self.id())).await
     }
 
-    /// Whether it is this worker's no more. The worker's function is dropped then; this is for threads that it has started.
+    /// Returns whether the task was cancelled or its lease was lost. The handler's future is
+    /// dropped in that case, so this is for threads that the handler has spawned.
     pub fn is_cancelled(&self) -> bool {
         self.lease.is_lost()
     }
 
-    /// Waits until that is so.
+    /// Waits until the task is cancelled or its lease is lost.
     pub async fn cancelled(&self) {
         self.lease.lost().await;
     }
 
-    /// Tells the broker, and whoever waits, what has become of it. A request that failed is its caller's to repeat.
+    /// Reports the result to the broker and sends the reply if the task is a request. A failed
+    /// request is acked, because retrying it is up to its caller.
     async fn finish(&self, result: Result<Outcome, String>) -> Result<(), Error> {
         let caller =
             self.attribute(attribute::REPLY_TO).zip(self.attribute(attribute::CORRELATION_ID));
@@ -136,7 +141,7 @@ impl Task {
                 }
                 .await
                 {
-                    tracing::warn!(%error, task = self.id(), "the reply is lost; the task is not run again for that");
+                    tracing::warn!(%error, task = self.id(), "failed to publish the reply; the task will not be retried");
                 }
                 Word::Ack
             }
@@ -145,9 +150,9 @@ impl Task {
     }
 }
 
-/// What a worker is to be; made with [`Client::worker`].
+/// Configures a worker. Created by [`Client::worker`].
 #[derive(Debug)]
-#[must_use = "nothing happens before `start`"]
+#[must_use = "a builder does nothing until `start` is called"]
 pub struct WorkerBuilder {
     client: Client,
     topic: String,
@@ -157,23 +162,26 @@ pub struct WorkerBuilder {
 
 /// Runs tasks until it is closed or dropped.
 #[derive(Debug)]
-#[must_use = "dropping it ends it"]
+#[must_use = "dropping a worker stops it"]
 pub struct Worker {
     consumer: Option<Consumer>,
     leases: Arc<Leases>,
     places: Arc<Places>,
 }
 
+/// Limits and tracks the running tasks of a worker.
 #[derive(Debug)]
 struct Places {
-    /// The broker keeps to the concurrency for each topic; this does for all of them together.
+    /// Enforces the concurrency limit across all topics. The broker enforces it only per topic.
     free: Semaphore,
-    /// Held by each task from its start until the broker knows its end.
+    /// Read-locked by each task from its start until the broker has its result, so that `close` can
+    /// wait for running tasks.
     busy: RwLock<()>,
 }
 
 impl Client {
-    /// Begins a worker of `subscription` on a topic, or on all that a pattern names.
+    /// Returns a builder for a worker of `subscription` on a topic, or on all topics that match a
+    /// pattern.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -200,13 +208,14 @@ impl Client {
 }
 
 impl WorkerBuilder {
-    /// How many tasks it runs at a time (default 1).
+    /// Sets how many tasks the worker runs at the same time (default 1).
     pub fn concurrency(mut self, tasks: u32) -> WorkerBuilder {
         self.concurrency = tasks.max(1);
         self
     }
 
-    /// Sets what its consumer is otherwise: its name, more topics, another type of subscription.
+    /// Customizes the worker's consumer, for example its name, additional topics or subscription
+    /// type.
     pub fn consumer(
         mut self,
         set: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder,
@@ -215,11 +224,11 @@ impl WorkerBuilder {
         self
     }
 
-    /// Has `work` run for each task from now on. An error or a panic is a failed attempt. The future is dropped when the task is
-    /// cancelled or its lease is lost.
+    /// Starts the worker, which calls `work` for each task. An error or a panic counts as a failed
+    /// attempt. The future is dropped if the task is cancelled or its lease is lost.
     ///
     /// # Errors
-    /// As [`ConsumerBuilder::subscribe`].
+    /// See [`ConsumerBuilder::subscribe`].
     pub async fn start<F>(
         self,
         work: impl Fn(Task) -> F + Send + Sync + 'static,
@@ -237,7 +246,8 @@ impl WorkerBuilder {
                 (Task { lease: Arc::new(lease), client: client.clone() }, Arc::clone(&work));
             tokio::spawn(run(task.clone(), Arc::clone(&shared), async move { work(task).await }));
         });
-        // Made before the wait, so that what has begun ends if one of the topics refuses.
+        // Build the worker before waiting: if one topic fails, dropping it stops the tasks that
+        // have started.
         let mut worker = Worker { consumer: None, leases: Arc::clone(&leases), places };
         worker.consumer = Some(consumer.works(concurrency, leases).subscribe().await?);
         Ok(worker)
@@ -251,7 +261,7 @@ async fn run(
 ) {
     let mut has_made_room = false;
     let life = async {
-        // A worker that closes starts nothing more; what it holds goes back when it has closed.
+        // A closing worker starts no more tasks. They are released when its consumer closes.
         let (Ok(place), Ok(_busy)) = (places.free.acquire().await, places.busy.try_read()) else {
             return std::future::pending().await;
         };
@@ -263,7 +273,7 @@ async fn run(
         task.lease.make_room();
         has_made_room = true;
         if let Err(error) = task.finish(result.map_err(|error| error.to_string())).await {
-            tracing::warn!(%error, "the end of a task is not known to the broker");
+            tracing::warn!(%error, "failed to report the task's result to the broker");
         }
     };
     tokio::select! {
@@ -279,14 +289,15 @@ async fn run(
 }
 
 impl Worker {
-    /// Waits until a topic is over for good: it was deleted, or the worker may not have it any more. Outages are waited out.
+    /// Waits until a topic fails permanently, for example because it was deleted or access was
+    /// revoked, and returns the error. Temporary outages do not end the worker.
     pub async fn ended(&self) -> Error {
-        let consumer =
-            self.consumer.as_ref().expect("it has one from its start until it is closed");
-        consumer.next().await.expect_err("a worker's deliveries do not come to its inbox")
+        let consumer = self.consumer.as_ref().expect("a worker has a consumer until it is closed");
+        consumer.next().await.expect_err("a worker's deliveries bypass the prefetch buffer")
     }
 
-    /// Starts nothing more, and gives what runs up to `grace` to end. The rest goes back without using an attempt.
+    /// Stops starting tasks and waits up to `grace` for the running ones to finish. The remaining
+    /// tasks are released without counting the delivery attempt.
     pub async fn close(mut self, grace: Duration) {
         self.places.free.close();
         let _ = tokio::time::timeout(grace, self.places.busy.write()).await;

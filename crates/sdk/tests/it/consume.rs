@@ -1,4 +1,4 @@
-//! Receiving: what the application sees, what the broker is told, and streams that end.
+//! Tests of consuming: deliveries, credit, leases, reconnects and closing.
 
 use crate::server::{Server, Session, comes, delivered};
 use danube_sdk::{Consumer, ConsumerBuilder, Error, FaultKind, Position};
@@ -7,12 +7,14 @@ use danube_wire::stream::Deliveries;
 use futures::StreamExt;
 use std::time::Duration;
 
-/// A consumer whose session is in the test's hands.
+/// Subscribes a consumer with a prefetch of 8, and returns it with the mock broker's side of its
+/// session.
 pub async fn subscribed(server: &mut Server) -> (Consumer, Session) {
     subscribed_as(server, |builder| builder.prefetch(8)).await
 }
 
-/// As [`subscribed`], with settings of its own.
+/// Subscribes a consumer with custom settings, and returns it with the mock broker's side of its
+/// session.
 pub async fn subscribed_as(
     server: &mut Server,
     settings: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder,
@@ -93,7 +95,7 @@ async fn waiting_in_the_buffer_costs_no_lease() {
     stream.deliver_all(10..14, 60).await;
     let first = comes("a message", consumer.next()).await.expect("received");
     assert_eq!(first.offset(), 10);
-    // Only what waits is extended; and again, as long as it waits.
+    // Only buffered messages are extended, repeatedly for as long as they stay buffered.
     for _ in 0..2 {
         let settle = stream.settling().await;
         let [extension] = &settle.extensions[..] else { panic!("{settle:?}") };
@@ -101,11 +103,11 @@ async fn waiting_in_the_buffer_costs_no_lease() {
         assert_eq!((range.first, range.count, extension.by_ms), (11, 3, 60));
         stream.settled_all(&settle).await;
     }
-    // One went to somebody else even so, and is not handed out.
+    // The broker reports one lease as lost, so that message must not reach the application.
     let proto::Settle { queue, id, .. } = stream.settling().await;
     let stale = vec![proto::Range { first: 12, count: 1, attempt: 1, epoch: 1 }];
     stream.settled(proto::Settled { queue, id, stale, ..Default::default() }).await;
-    // What was asked before that answer came may still name it.
+    // Extensions sent before that response arrived may still include the lost message.
     loop {
         let settle = stream.settling().await;
         stream.settled_all(&settle).await;
@@ -251,7 +253,7 @@ async fn all_partitions_are_received() {
     let first = comes("a message", consumer.next()).await.expect("received");
     let second = comes("a message", consumer.next()).await.expect("received");
     assert_eq!([first.topic(), second.topic()], ["/default/t-part-0", "/default/t-part-1"]);
-    // Acks find the partition that they belong to.
+    // Each ack goes to the queue of its own partition.
     let ack = consumer.ack_all([&first, &second]);
     let mut queues = Vec::new();
     for _ in 0..2 {
@@ -283,11 +285,16 @@ async fn of_a_pattern_what_moved_is_joined_again_and_what_was_deleted_is_not() {
     stream.send_away_from("/default/deleted", (number, 1), proto::Refusal::NotFound, "gone").await;
     stream.send_away_from("/default/moved", (number, 2), proto::Refusal::Moved, "unloaded").await;
     let joined = stream.next(|heard| &mut heard.rest.joins).await.topics;
-    assert_eq!(joined, ["/default/moved"], "a template could make the other one anew");
+    assert_eq!(
+        joined,
+        ["/default/moved"],
+        "rejoining the deleted topic could recreate it from a template"
+    );
     stream.joined(number, 3, "/default/moved").await;
     let messages = vec![delivered(0, 1)];
     stream.deliver(Deliveries { queue: 3, epoch: 1, lease_ms: 30_000, messages }).await;
-    let message = comes("a message", fleet.next()).await.expect("nobody is told of the deletion");
+    let message =
+        comes("a message", fleet.next()).await.expect("the deletion is not reported as an error");
     assert_eq!(message.topic(), "/default/moved");
 }
 

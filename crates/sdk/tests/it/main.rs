@@ -1,7 +1,5 @@
-//! The client against scripted brokers: each test is the broker, step by step.
-//!
-//! What a real broker does with the protocol is proved elsewhere; here is what a client does with
-//! brokers of every kind: slow, silent, refusing, dying, and moving.
+//! Tests the client against mock brokers that each test scripts step by step: slow, silent,
+//! refusing, crashing, or moving topics.
 
 mod consume;
 mod publish;

@@ -1,4 +1,4 @@
-//! Publishing to a broker that takes everything, and opening producers.
+//! Tests of opening producers, batching, flow control and timeouts.
 
 use crate::server::{Server, Session, comes, messages, opened, payloads};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer};
@@ -83,7 +83,7 @@ async fn what_is_published_together_has_one_receipt_with_ids_in_order() {
     assert_eq!((receipts.len(), receipts.is_empty()), (5, false));
     let flushed = tokio::spawn(async move { (producer.flush().await, producer) });
     let mut sent = Vec::new();
-    // Each batch somewhere else, as if others published between them.
+    // Give each batch a separate offset range, as if other producers published in between.
     for first_offset in [10, 20, 30] {
         let batch = stream.batch().await;
         sent.extend(payloads(&batch));
@@ -100,7 +100,7 @@ async fn what_is_published_together_has_one_receipt_with_ids_in_order() {
     assert_eq!(none.await.expect("nothing failed"), []);
 }
 
-/// A producer whose messages may have 100 bytes, and its stream.
+/// Opens a producer with a message size limit of 100 bytes, and returns it with its session.
 async fn limited(server: &mut Server) -> (Producer, Session) {
     let client = server.client();
     let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
@@ -148,7 +148,7 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
 
     drop(second);
     assert_eq!(stream.close().await, other.producer);
-    // Nobody is left, and nobody comes.
+    // The session ends after its idle timeout.
     stream.end().await;
     drop(client);
 }
@@ -187,7 +187,7 @@ async fn a_full_window_makes_the_application_wait() {
         let receipt = producer.enqueue(NewMessage::new(vec![b'b'; 900])).await;
         (receipt, producer)
     });
-    // The second one cannot be on its way: the stream is answered before anything else comes.
+    // The second message does not fit the window until the first is acked.
     stream.ack(&batch, 0).await;
     first.await.expect("stored");
     let (second, _producer) = comes("room", waiting).await.expect("no panic");
@@ -228,7 +228,7 @@ async fn partitions_have_a_producer_each_and_keys_keep_their_partition() {
     for message in [NewMessage::new("k1").key("a"), NewMessage::new("k2").key("a")] {
         let _receipt = producer.enqueue(message).await.expect("room");
         let batch = stream.batch().await;
-        // FNV-1a of `a` modulo 3, as the other clients have it.
+        // The FNV-1a hash of `a` modulo 3, which matches the other clients.
         assert_eq!(topics[&batch.producer].0, "/default/t-part-1");
         stream.ack(&batch, 0).await;
     }
@@ -293,21 +293,21 @@ async fn nobody_waits_for_ever() {
     let mut server = Server::start().await;
     let hasty = |ms| server.builder().call_timeout(Duration::from_millis(ms)).build();
     let client = hasty(2_000).expect("a URL");
-    // The open is never answered.
+    // The broker does not respond to the open request.
     let late = comes("an error", client.producer("/default/t").open()).await.expect_err("late");
     assert!(matches!(late, Error::Timeout { .. }), "{late}");
     let client = hasty(2_000).expect("a URL");
     let mut silent = server.session().await;
     silent.asked_to_open().await;
 
-    // The message is never answered.
+    // The broker does not respond to the publish.
     let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
     let mut stream = server.session().await;
     stream.open(0).await;
     let producer = comes("the producer", opening).await.expect("no panic").expect("opened");
     let late = comes("an error", producer.send("m", None)).await.expect_err("late");
     assert!(matches!(late, Error::Timeout { .. }), "{late}");
-    // And nobody is there at all.
+    // The broker is down.
     let address = server.address().to_owned();
     drop((server, stream, silent));
     let client = danube_sdk::Client::builder(address).call_timeout(Duration::from_millis(100));
@@ -344,7 +344,7 @@ async fn topics_that_do_not_answer_hold_up_no_other() {
     for producer in silent {
         drop(producer.enqueue(NewMessage::new("unanswered")).await.expect("room"));
     }
-    // Their frame is made before the next message is there.
+    // Let the frame with these messages be assembled before the next message is enqueued.
     tokio::task::yield_now().await;
     let receipt = other.enqueue(NewMessage::new("alone")).await.expect("room");
     for _ in silent {

@@ -1,10 +1,10 @@
-//! Publishing to a broker that refuses, dies, moves the topic or gives it to somebody else.
+//! Tests of resending after refusals, broker crashes, topic moves and fencing.
 
 use crate::server::{Server, Session, comes, payloads};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer, Receipt};
 use danube_wire::proto::stream::Refusal;
 
-/// A producer whose stream is in the test's hands.
+/// Opens a producer with batches of two, and returns it with the mock broker's side of its session.
 async fn attached(server: &mut Server) -> (Producer, Session) {
     let client = server.client();
     let opening = tokio::spawn(async move {
@@ -34,7 +34,7 @@ async fn after_a_broken_stream_the_same_batches_come_again() {
     assert_eq!(receipts.remove(0).await.expect("stored").offset(), 0);
     drop(stream);
 
-    // The broker stored the second batch, but the answer was lost.
+    // The broker stored the second batch, but its ack was lost.
     let mut stream = server.session().await;
     let open = stream.open(4).await;
     assert_eq!(open.producer_name, "p");
@@ -83,9 +83,9 @@ async fn what_is_refused_for_now_is_sent_again_in_order() {
         let number = batches[0].producer;
         stream.ack(&batches[0], 0).await;
         stream.refuse(number, (3, 2), refusal, "no room now").await;
-        // What was under way behind it is refused too, and that changes nothing.
+        // The batch in flight behind the refused one is refused too, which the producer ignores.
         stream.refuse(number, (5, 2), Refusal::OutOfOrder, "3 is missing").await;
-        // One batch alone, until it is answered.
+        // The producer resends a single batch and waits for its response.
         let again = stream.batch().await;
         assert_eq!((again.first_sequence, payloads(&again)), (3, payloads(&batches[1])));
         stream.ack(&again, 2).await;
@@ -116,7 +116,7 @@ async fn a_wrong_message_fails_alone() {
     assert_eq!(batch.first_sequence, 3, "the number of the wrong one is used up");
     stream.ack(&batch, 8).await;
     assert_eq!(receipts.remove(0).await.expect("stored").offset(), 8);
-    // Its failure is seen by who flushes while it is under way.
+    // A flush reports the failure of a message that is in flight when it is called.
     let _receipts = publish(&producer, 4..6).await;
     let flushing = tokio::spawn(async move { (producer.flush().await, producer) });
     let batch = stream.batch().await;
@@ -138,7 +138,7 @@ async fn a_fenced_producer_is_over_for_good() {
     }
     let fenced = producer.send("m", None).await.expect_err("fenced");
     assert!(fenced.to_string().contains("opened by another stream"), "{fenced}");
-    // It does not come back, and the session has nobody left.
+    // The producer does not reopen, so the unused session ends.
     stream.end().await;
     assert!(stream.heard.rest.open_producers.is_empty());
 }
@@ -171,11 +171,12 @@ async fn a_broker_that_lost_count_is_asked_what_it_has() {
     let receipts = publish(&producer, 0..2).await;
     let batch = stream.batch().await;
     stream.refuse(batch.producer, (1, 2), Refusal::OutOfOrder, "numbers are missing").await;
-    // The same stream may go on or end; the producer is opened again.
+    // The producer reopens to learn the last stored sequence number.
     let mut stream = server.session().await;
     stream.open(6).await;
     let again = stream.batch().await;
-    // The broker says that it has 6, so it has these; its answer tells where.
+    // The broker reports sequence 6 as stored, so the batch keeps its numbers and the ack supplies
+    // its offsets.
     assert_eq!((again.first_sequence, payloads(&again)), (1, payloads(&batch)));
     stream.ack(&again, 0).await;
     for receipt in receipts {

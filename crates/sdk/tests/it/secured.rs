@@ -1,10 +1,10 @@
-//! Brokers with TLS that want a token.
+//! Tests against brokers that require TLS and a token.
 
 use crate::server::{Server, comes};
 use danube_sdk::{Client, Error, FaultKind};
 use std::sync::{Arc, Mutex};
 
-/// A token in a place that something renews, and the way to read it.
+/// Returns a replaceable token and a callback that reads its current value.
 fn renewed(token: &str) -> (Arc<Mutex<String>>, impl Fn() -> Result<String, String> + use<>) {
     let place = Arc::new(Mutex::new(token.to_owned()));
     let read = Arc::clone(&place);

@@ -1,6 +1,5 @@
-//! A broker without a mind of its own: it hands every session to the test.
-//!
-//! Law: whatever a test waits for comes, or the test fails and says what it waited for.
+//! A mock broker that hands each session to the test, which scripts its responses. Every wait has a
+//! timeout that names the expected event.
 
 use compatible::discovery_server::{Discovery, DiscoveryServer};
 use danube_sdk::{Client, ClientBuilder};
@@ -25,18 +24,18 @@ use tonic::codegen::http::request::Parts;
 use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
-/// Sessions and frames that wait for a test.
+/// Capacity of the channels for new sessions and for outgoing frames.
 const WAITING_MAX: usize = 64;
-/// Nothing in these tests takes this long, unless it never comes.
+/// Time after which an expected event fails the test.
 const NEVER: Duration = Duration::from_secs(20);
 
-/// Waits for what must come.
+/// Awaits `future`, and panics with the description `what` on timeout.
 pub async fn comes<T>(what: &str, future: impl Future<Output = T>) -> T {
     let came = tokio::time::timeout(NEVER, future).await;
-    came.unwrap_or_else(|_| panic!("{what} never came"))
+    came.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
-/// A running server; dropping it cuts all connections.
+/// A running mock broker. Dropping it closes all its connections.
 pub struct Server {
     pub url: String,
     ca: Option<String>,
@@ -45,22 +44,22 @@ pub struct Server {
     runtime: Option<Runtime>,
 }
 
-/// A schema's id and version.
+/// The schema id and version of one request to the mock registry.
 type Asked = (u64, Option<u32>);
 
-/// What discovery says, and who is let in.
+/// The mock broker's lookup responses, required token and request records, shared with the test.
 #[derive(Clone, Default)]
 pub struct Topology {
-    /// What callers have to show; anybody is let in where it is empty.
+    /// The bearer token that clients must present. Empty disables authentication.
     pub token: Arc<Mutex<String>>,
-    /// Where topics are, if not here.
+    /// Broker URL for each topic that another broker serves.
     pub elsewhere: Arc<Mutex<HashMap<String, String>>>,
-    /// Whether it says that it is in no cluster, and how often it was asked.
+    /// Whether lookup responses report the broker as standalone.
     pub is_alone: Arc<AtomicBool>,
     pub lookups: Arc<AtomicU32>,
-    /// Topics with partitions.
+    /// Partition names for each partitioned topic.
     pub partitions: Arc<Mutex<HashMap<String, Vec<String>>>>,
-    /// What the schema registry was asked for.
+    /// The requests that the mock schema registry has received.
     pub schemas_asked: Arc<Mutex<Vec<Asked>>>,
 }
 
@@ -69,7 +68,7 @@ impl Server {
         Server::start_at(&format!("{}:0", own_loopback_address())).await
     }
 
-    /// One with TLS and a certificate of its own, which wants a token.
+    /// Starts a mock broker that uses TLS with a self-signed certificate and requires `token`.
     pub async fn secured(token: &str) -> Server {
         let address = own_loopback_address();
         let made = rcgen::generate_simple_self_signed([address.clone()]).expect("a certificate");
@@ -79,7 +78,7 @@ impl Server {
         server
     }
 
-    /// Takes the address of one that is gone.
+    /// Starts a mock broker at a given address, to simulate a restart.
     pub async fn start_at(address: &str) -> Server {
         Server::start_with(address, None).await
     }
@@ -94,7 +93,7 @@ impl Server {
         let address = address.to_owned();
         let bound = runtime.spawn(async move {
             loop {
-                // One that is just gone may hold it for another moment.
+                // The previous server may hold the port for a moment after it is dropped.
                 match TcpListener::bind(&address).await {
                     Ok(listener) => return listener,
                     Err(_) => tokio::task::yield_now().await,
@@ -122,12 +121,12 @@ impl Server {
         Server { url, ca, topology, sessions, runtime: Some(runtime) }
     }
 
-    /// The address without `http://`.
+    /// Returns the address without the `http://` prefix.
     pub fn address(&self) -> &str {
         self.url.trim_start_matches("http://")
     }
 
-    /// A client with short pauses, as befits a test.
+    /// Returns a client with a short retry backoff.
     pub fn client(&self) -> Client {
         self.builder().build().expect("a URL")
     }
@@ -141,14 +140,14 @@ impl Server {
         }
     }
 
-    /// The next session that a client begins.
+    /// Waits for the next session that a client opens.
     pub async fn session(&mut self) -> Session {
         comes("a session", self.sessions.recv()).await.expect("the server runs")
     }
 }
 
-/// Each server has a loopback address of its own, so that nobody takes its port while it is down.
-/// All of 127.0.0.0/8 is loopback on Linux; elsewhere it is not.
+/// Returns a separate loopback address for each server, so that no other test takes its port while
+/// it is down. Only Linux treats all of 127.0.0.0/8 as loopback.
 fn own_loopback_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     if !cfg!(target_os = "linux") {
@@ -182,7 +181,7 @@ impl Serve for Handler {
         let (answers, outgoing) = mpsc::channel(WAITING_MAX);
         let incoming = Mutex::new(incoming);
         let session = Session { incoming, answers, heard: ClientFrame::default() };
-        // Nobody wants it when the test is over; its client sees it end.
+        // If the test has ended, the session is dropped and its client sees the stream end.
         let _ = self.0.try_send(session);
         Ok(ReceiverStream::new(outgoing))
     }
@@ -226,7 +225,7 @@ impl Discovery for Lookup {
     }
 }
 
-/// Schemas of which numbers 3 and 8 are of JSON and all others of Avro, for numbers.
+/// A mock schema registry. Ids 3 and 8 are JSON schemas, and all others are the Avro schema `long`.
 struct Registry(Topology);
 
 #[tonic::async_trait]
@@ -255,16 +254,16 @@ impl Schemas for Registry {
     }
 }
 
-/// One session in the test's hands; dropping it ends the session.
+/// The broker's side of one session. Dropping it ends the session.
 pub struct Session {
-    /// Behind a lock so that several tasks of a test can answer.
+    /// Behind a mutex so that several test tasks can share the session to respond.
     incoming: Mutex<ClientFrames>,
     answers: mpsc::Sender<Result<BrokerFrame, Status>>,
-    /// What the client said and the test did not look at yet.
+    /// Requests received from the client that the test has not consumed yet.
     pub heard: ClientFrame,
 }
 
-/// How a consumer introduced itself.
+/// The requests that a consumer sends when it subscribes.
 pub struct Introduced {
     pub open: proto::OpenConsumer,
     pub topics: Vec<String>,
@@ -272,7 +271,7 @@ pub struct Introduced {
 }
 
 impl Session {
-    /// Takes the next frame in; whether there was one.
+    /// Receives the next frame into `received`. Returns false if the stream has ended.
     pub async fn hear(&mut self) -> bool {
         let frame = comes("a frame", self.incoming.get_mut().expect("no panic").next())
             .await
@@ -291,10 +290,11 @@ impl Session {
         true
     }
 
-    /// The next of what `of` shows, whatever frame it is in.
+    /// Removes and returns the next request from the list that `of` selects, receiving frames until
+    /// there is one.
     pub async fn next<T>(&mut self, of: impl Fn(&mut ClientFrame) -> &mut Vec<T>) -> T {
         while of(&mut self.heard).is_empty() {
-            assert!(self.hear().await, "the client has more to say");
+            assert!(self.hear().await, "the session ended before the expected request");
         }
         of(&mut self.heard).remove(0)
     }
@@ -308,7 +308,7 @@ impl Session {
         self.send(BrokerFrame { rest, ..BrokerFrame::default() }).await;
     }
 
-    /// Ends the session with a reason.
+    /// Ends the session with an error status.
     pub async fn fail(self, why: Status) {
         self.answers.send(Err(why)).await.expect("the client listens");
     }
@@ -321,7 +321,7 @@ impl Session {
         self.next(|heard| &mut heard.batches).await
     }
 
-    /// Takes the next producer and answers it with ordinary windows.
+    /// Waits for the next producer open request and accepts it with the default window.
     pub async fn open(&mut self, last_sequence: u64) -> proto::OpenProducer {
         self.open_with(proto::ProducerOpened { last_sequence, ..opened() }).await
     }
@@ -338,7 +338,7 @@ impl Session {
         self.next(|heard| &mut heard.rest.open_producers).await
     }
 
-    /// Takes the next goodbye of a producer, and answers it.
+    /// Waits for the next producer close request and confirms it.
     pub async fn close(&mut self) -> u32 {
         let proto::CloseProducer { producer } =
             self.next(|heard| &mut heard.rest.close_producers).await;
@@ -382,7 +382,7 @@ impl Session {
         self.answer(proto::BrokerFrame { refusals: vec![refusal], ..Default::default() }).await;
     }
 
-    /// Takes the next consumer.
+    /// Waits for the next consumer's open, credit and join requests.
     pub async fn asked_to_join(&mut self) -> Introduced {
         let open = self.next(|heard| &mut heard.rest.open_consumers).await;
         let credit = self.next(|heard| &mut heard.rest.credits).await;
@@ -390,7 +390,7 @@ impl Session {
         Introduced { open, topics, credit }
     }
 
-    /// Takes the next consumer, and lets it join its first topic as queue 1.
+    /// Waits for the next consumer and confirms the join of its first topic as queue 1.
     pub async fn join(&mut self) -> Introduced {
         let introduced = self.asked_to_join().await;
         self.joined(introduced.open.consumer, 1, &introduced.topics[0]).await;
@@ -403,18 +403,18 @@ impl Session {
         self.answer(proto::BrokerFrame { joined, ..Default::default() }).await;
     }
 
-    /// Takes the next goodbye of a consumer.
+    /// Waits for the next consumer close request and returns the consumer's number.
     pub async fn goodbye(&mut self) -> u32 {
         self.next(|heard| &mut heard.rest.close_consumers).await.consumer
     }
 
-    /// Answers the goodbye of a consumer.
+    /// Confirms a consumer's close request.
     pub async fn let_go(&self, consumer: u32) {
         let closed = vec![proto::ConsumerClosed { consumer }];
         self.answer(proto::BrokerFrame { consumers_closed: closed, ..Default::default() }).await;
     }
 
-    /// Takes what a consumer says next of messages.
+    /// Waits for the next settlement request (acks, nacks and extensions).
     pub async fn settling(&mut self) -> proto::Settle {
         self.next(|heard| &mut heard.rest.settles).await
     }
@@ -423,7 +423,7 @@ impl Session {
         self.send(BrokerFrame { deliveries: vec![deliveries], ..BrokerFrame::default() }).await;
     }
 
-    /// Delivers first attempts at these offsets of queue 1, under a lease.
+    /// Delivers the given offsets on queue 1 as first attempts, with a lease of `lease_ms`.
     pub async fn deliver_all(&self, offsets: std::ops::Range<u64>, lease_ms: u64) {
         let messages = offsets.map(|offset| delivered(offset, 1)).collect();
         self.deliver(Deliveries { queue: 1, epoch: 1, lease_ms, messages }).await;
@@ -434,13 +434,13 @@ impl Session {
         self.answer(proto::BrokerFrame { settled, ..Default::default() }).await;
     }
 
-    /// Answers that all is well.
+    /// Confirms a settlement request without failures.
     pub async fn settled_all(&self, settle: &proto::Settle) {
         let proto::Settle { queue, id, .. } = *settle;
         self.settled(proto::Settled { queue, id, ..Default::default() }).await;
     }
 
-    /// Sends a consumer away from `/default/t`.
+    /// Detaches a consumer from `/default/t` with the given refusal.
     pub async fn send_away(&self, consumer: u32, queue: u32, why: proto::Refusal, reason: &str) {
         self.send_away_from("/default/t", (consumer, queue), why, reason).await;
     }
@@ -464,7 +464,7 @@ impl Session {
     }
 }
 
-/// What a broker usually lets a producer do.
+/// Returns the default response to a producer open request.
 pub fn opened() -> proto::ProducerOpened {
     proto::ProducerOpened {
         producer_id: 77,
@@ -475,25 +475,25 @@ pub fn opened() -> proto::ProducerOpened {
     }
 }
 
-/// The messages of a batch, decoded.
+/// Decodes the messages of a batch.
 pub fn messages(batch: &Batch) -> Vec<proto::Message> {
     let bytes = batch.messages.bytes();
     let decode = |range| proto::Message::decode(bytes.slice(range)).expect("well formed");
     batch.messages.ranges().map(decode).collect()
 }
 
-/// The payloads of a batch, as text.
+/// Returns the payloads of a batch as text.
 pub fn payloads(batch: &Batch) -> Vec<String> {
     let text = |message: proto::Message| String::from_utf8(message.payload.into()).expect("text");
     messages(batch).into_iter().map(text).collect()
 }
 
-/// A delivery whose payload tells its offset.
+/// Builds a delivery with the payload `m<offset>`.
 pub fn delivered(offset: u64, attempt: u32) -> Delivered {
     delivered_of(offset, attempt, (3, 4), &format!("m{offset}"))
 }
 
-/// A delivery of a payload with a schema.
+/// Builds a delivery with the given schema and payload.
 pub fn delivered_of(offset: u64, attempt: u32, schema: (u64, u32), payload: &str) -> Delivered {
     let message = proto::Message {
         payload: payload.to_owned().into(),

@@ -1,4 +1,4 @@
-//! Acks, nacks and extensions, and what the broker answers.
+//! Tests of acks, nacks and lease extensions, and of the broker's responses to them.
 
 use crate::consume::{subscribed, subscribed_as};
 use crate::server::{Server, comes, delivered_of};

@@ -1,12 +1,10 @@
-//! Everything of a consumer but the messages: which topics it receives from, in which session, and beginning
-//! again where one has ended.
+//! The consumer supervisor: a task that looks up a consumer's topics, joins them on their brokers,
+//! rejoins with exponential backoff after failures, and extends the leases of prefetched messages.
 //!
-//! A consumer has a *member* in the session with each broker that serves one of its topics. One task looks
-//! topics up, has their members join them, and keeps the leases of what waits for the application. Of a pattern
-//! the broker finds the topics, now and later; this sees to one of them only where it does not go well.
-//!
-//! Law: what came from a queue is forgotten with it; it comes again from the next one. While nobody can be
-//! reached the pauses grow.
+//! A consumer has one `SessionConsumer` for each broker that serves one of its topics. For a
+//! pattern, the broker finds the matching topics, and the supervisor tracks one of them only after
+//! it has failed. When a delivery queue ends, its prefetched messages are discarded, because the
+//! broker redelivers them.
 
 use super::inbox::{Chunk, Inbox, Room};
 use super::leases::Leases;
@@ -23,26 +21,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
 
-/// What a consumer is to be.
+/// The settings of a consumer.
 #[derive(Debug)]
 pub(crate) struct Spec {
-    /// Its number in a session is put in by each member.
+    /// Template of the open request. Each session fills in its own consumer number.
     pub(crate) open: OpenConsumer,
     pub(crate) credit: Credit,
-    /// How long acks wait for others.
+    /// How long acks are held back to be batched.
     pub(crate) ack_linger: Duration,
-    /// Where deliveries go, if it is a worker.
+    /// Receives the deliveries in place of the prefetch buffer if the consumer belongs to a worker.
     pub(crate) leases: Option<Arc<Leases>>,
 }
 
-/// See the module documentation.
+/// Keeps one consumer joined to its topics across all brokers.
 #[derive(Debug)]
 pub(crate) struct Crew {
     spec: Spec,
     cluster: Arc<Cluster>,
     inbox: Inbox,
     state: Mutex<State>,
-    /// There is something to do earlier than was known.
+    /// Wakes the supervisor task before its next scheduled run.
     changed: Notify,
 }
 
@@ -51,30 +49,32 @@ struct State {
     topics: BTreeMap<Arc<str>, Topic>,
     members: Vec<(Route, Arc<Member>)>,
     is_closing: bool,
-    /// When the task looks again by itself.
+    /// Next scheduled run of the supervisor task.
     wakes_at: Instant,
 }
 
 #[derive(Debug)]
 struct Topic {
-    /// A pattern of the consumer named it. It is no loss to the application, and goes with the pattern.
+    /// Whether the topic was discovered through a pattern. Its failure is not reported to the
+    /// application, and it is dropped with the pattern.
     is_found: bool,
     standing: Standing,
-    /// Failures in a row.
+    /// Number of consecutive failures.
     failures: u32,
-    /// When it was asked for last.
+    /// Start of the last join attempt.
     began: Instant,
-    /// Whoever subscribed waits for the first answer, until then.
+    /// Sender for the result of the first join, and the deadline until which `subscribe` waits for
+    /// it.
     first: Option<(oneshot::Sender<Result<(), Error>>, Instant)>,
 }
 
-/// How a consumer stands with a topic.
+/// The progress of a consumer in joining one topic.
 #[derive(Debug)]
 enum Standing {
-    /// To be looked up at that time.
+    /// A topic lookup is due at this time.
     Wanted(Instant),
     LookedUp,
-    /// A member has asked for it, and should be answered by then.
+    /// A join request was sent through this session, and times out at this time.
     Asked(Arc<Member>, Instant),
     Joined(Arc<Member>),
     Over,
@@ -95,7 +95,7 @@ impl Topic {
 }
 
 impl State {
-    /// Forgets the found topics that are over, most of them because they were deleted.
+    /// Removes the pattern-discovered topics that have ended, usually because they were deleted.
     fn forget_found(&mut self) {
         self.topics
             .retain(|_, known| !(known.is_found && matches!(known.standing, Standing::Over)));
@@ -103,7 +103,8 @@ impl State {
 }
 
 impl Crew {
-    /// A consumer of `topics`, and for each of them how the first try to join went.
+    /// Creates a supervisor for `topics`. Also returns, for each topic, a receiver for the result
+    /// of the first join.
     pub(crate) fn new(
         cluster: &Arc<Cluster>,
         spec: Spec,
@@ -144,31 +145,33 @@ impl Crew {
         self.spec.ack_linger
     }
 
-    /// How long any answer may take.
+    /// Returns the call timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.cluster.options.call_timeout
     }
 
-    /// What this is on `topic`, for errors.
+    /// Describes this consumer on `topic`, for error messages.
     pub(crate) fn who(&self, topic: &str) -> String {
         let OpenConsumer { consumer_name, subscription, .. } = &self.spec.open;
         format!("consumer `{consumer_name}` of subscription `{subscription}` on topic `{topic}`")
     }
 
-    /// Whether this much room should be told to the broker.
+    /// Returns whether enough credit has been freed to send it to the broker: a quarter of the
+    /// prefetch limit, or one task for a worker.
     pub(crate) fn is_worth_telling(&self, room: Room) -> bool {
         let Credit { messages, bytes, .. } = self.spec.credit;
         let enough = if self.spec.leases.is_some() { 1 } else { messages.div_ceil(4) };
         room.messages >= enough || room.bytes >= bytes / 4
     }
 
-    /// The application is done: what it holds goes back.
+    /// Tells the supervisor task to close the consumer and release its messages.
     pub(crate) fn close(&self) {
         self.state.lock().is_closing = true;
         self.changed.notify_one();
     }
 
-    /// Takes in what a topic has for the consumer.
+    /// Adds deliveries to the prefetch buffer, and wakes the supervisor task if their leases need
+    /// extending before its next run.
     pub(crate) fn receive(&self, chunk: Chunk) {
         let extend_at = chunk.extend_at();
         let state = self.state.lock();
@@ -186,7 +189,8 @@ impl Crew {
     pub(crate) fn joined(&self, member: &Member, topic: &str) {
         let mut state = self.state.lock();
         if !state.topics.contains_key(topic) {
-            // A pattern named it, and the broker is not done with that.
+            // The topic matched a pattern that the broker is still resolving, so extend the join
+            // deadline.
             let until = Instant::now() + self.timeout();
             let waiting = state.topics.values_mut().filter(|known| known.is_with(member));
             for known in waiting {
@@ -203,7 +207,7 @@ impl Crew {
             other => other,
         };
         if let Some((first, _)) = known.first.take() {
-            // Whoever subscribed may have gone away meanwhile.
+            // The subscribe call may have been cancelled.
             let _ = first.send(Ok(()));
         }
     }
@@ -227,7 +231,8 @@ impl Crew {
         self.changed.notify_one();
     }
 
-    /// A member has been closed, or its session has ended.
+    /// Handles the end of a session consumer: discards its prefetched messages and, after a
+    /// failure, schedules its topics to be rejoined.
     pub(crate) fn member_is_gone(&self, member: &Member, trouble: Option<&Trouble>) {
         self.inbox.forget(|queue| queue.is_of(member));
         let mut state = self.state.lock();
@@ -239,7 +244,8 @@ impl Crew {
                 .any(|(topic, known)| is_pattern(topic) && known.is_with(member));
             let with_it = state.topics.iter_mut().filter(|(_, known)| known.is_with(member));
             with_it.for_each(|(topic, known)| self.failed(topic, known, trouble));
-            // A pattern that begins anew finds them again; one that goes on at another broker has named them for good.
+            // Rejoining a pattern rediscovers its topics. Keep those that are joined through
+            // another broker, because the pattern will not report them again.
             let is_joined =
                 |known: &Topic| matches!(known.standing, Standing::Asked(..) | Standing::Joined(_));
             state.topics.retain(|_, known| !(had_pattern && known.is_found) || is_joined(known));
@@ -249,10 +255,11 @@ impl Crew {
         self.changed.notify_one();
     }
 
-    /// Tries a topic again after a pause, or gives it up.
+    /// Schedules a topic to be rejoined after a backoff, or ends it if the failure is fatal.
     fn failed(&self, topic: &str, known: &mut Topic, trouble: &Trouble) {
         let (options, now) = (&self.cluster.options, Instant::now());
-        // One that ends soon, again and again, is a failure too: two of one name, say.
+        // Reset the backoff only after a long-lived join. Short ones, as when two consumers share a
+        // name, count as consecutive failures.
         if now.duration_since(known.began) > options.pause_max {
             known.failures = 0;
         }
@@ -260,7 +267,8 @@ impl Crew {
         let (who, why) = (self.who(topic), trouble.why().clone());
         let after = match trouble {
             Trouble::Passing { after, .. } => Some(after),
-            // Somebody else has it; one of many topics is worth another try.
+            // Another consumer holds the subscription. A pattern-discovered topic is retried
+            // anyway.
             Trouble::Final(Error::Refused { kind: FaultKind::Precondition, .. })
                 if known.is_found =>
             {
@@ -271,18 +279,19 @@ impl Crew {
         if let Some(after) = after {
             let pause = (*after).max(options.pause(known.failures));
             if known.first.as_ref().is_none_or(|(_, give_up_at)| now + pause <= *give_up_at) {
-                tracing::warn!(error = %why, ?pause, "{who} joins again");
+                tracing::warn!(error = %why, ?pause, "{who} lost its attachment; rejoining");
                 known.standing = Standing::Wanted(now + pause);
                 return;
             }
         }
         if !known.is_found {
-            tracing::warn!(error = %why, "{who} is over");
+            tracing::warn!(error = %why, "{who} failed permanently");
         }
         self.over(known, Some(why));
     }
 
-    /// Nothing will come from a topic any more.
+    /// Marks a topic as ended, and reports the error to the pending subscribe call or to the
+    /// application.
     fn over(&self, known: &mut Topic, why: Option<Error>) {
         if matches!(known.standing, Standing::Over) {
             return;
@@ -301,7 +310,7 @@ impl Crew {
         }
     }
 
-    /// Keeps the consumer with its topics until it is closed, or all of them are over.
+    /// Runs the supervisor task until the consumer is closed or all its topics have ended.
     pub(crate) async fn run(self: Arc<Crew>) {
         let mut lookups = FuturesUnordered::new();
         while let Some(next) = self.look(Instant::now(), |topic| {
@@ -320,7 +329,8 @@ impl Crew {
         self.leave().await;
     }
 
-    /// Does what is due and says when to look again; `None` when there is nothing left to do.
+    /// Starts due lookups, extends leases and handles timeouts. Returns the time of the next run,
+    /// or `None` if the consumer is finished.
     fn look(&self, now: Instant, mut look_up: impl FnMut(Arc<str>)) -> Option<Instant> {
         let (due, extend_at) = self.inbox.due(now);
         due.into_iter().for_each(|(queue, extensions)| queue.keep(extensions));
@@ -353,7 +363,7 @@ impl Crew {
         }
         drop(state);
         for member in silent {
-            let doing = format!("an answer to {}", self.spec.open.consumer_name);
+            let doing = format!("request of consumer `{}`", self.spec.open.consumer_name);
             let why = Error::Timeout { doing, after: limit };
             member.abandon(limit);
             self.member_is_gone(&member, Some(&Trouble::Passing { why, after: Duration::ZERO }));
@@ -361,7 +371,7 @@ impl Crew {
         Some(next)
     }
 
-    /// Has a topic joined where it is served.
+    /// Handles a lookup result by sending a join request to the topic's broker.
     fn looked_up(self: &Arc<Crew>, topic: &Arc<str>, route: Result<Route, Error>) {
         let mut state = self.state.lock();
         let member = match route {
@@ -380,14 +390,16 @@ impl Crew {
         }
     }
 
-    /// The member in the session with the broker of `route`, which begins now if need be.
+    /// Returns this consumer's state in the session with the broker of `route`, opening both if
+    /// necessary.
     fn member(self: &Arc<Crew>, state: &mut State, route: Route) -> Arc<Member> {
         if let Some((_, member)) = state.members.iter().find(|(known, _)| *known == route) {
             return Arc::clone(member);
         }
         loop {
             let link = self.cluster.link(&route);
-            // One that has just ended takes nobody in; the next question begins another.
+            // A session that has just ended rejects new consumers; the next iteration starts a new
+            // one.
             if let Some(member) = link.add_consumer(|number| Member::new(number, &link, self)) {
                 state.members.push((route, Arc::clone(&member)));
                 return member;
@@ -395,7 +407,8 @@ impl Crew {
         }
     }
 
-    /// Gives back what is held, after what was settled is answered.
+    /// Closes the consumer in every session, after its pending settlements, and waits for the
+    /// brokers to confirm.
     async fn leave(&self) {
         let members: Vec<_> =
             self.state.lock().members.iter().map(|(_, m)| Arc::clone(m)).collect();
@@ -405,7 +418,7 @@ impl Crew {
                 self.changed.notified().await;
             }
         };
-        // A broker that does not answer is left; it sees the session end.
+        // Do not wait for an unresponsive broker; it will notice when the session ends.
         if tokio::time::timeout(self.timeout(), left).await.is_err() {
             members.iter().for_each(|member| member.abandon(self.timeout()));
         }

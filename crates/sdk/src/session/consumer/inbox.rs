@@ -1,6 +1,8 @@
-//! What was received and the application has not taken yet, of all topics of a consumer.
+//! The prefetch buffer: messages from all topics of a consumer that the application has not taken
+//! yet.
 //!
-//! Law: what is in here is bounded by the credit that was given, and its leases are kept.
+//! Its size is bounded by the credit granted to the brokers, and the leases of its messages are
+//! extended while they wait.
 
 use super::member::Queue;
 use super::message::Message;
@@ -15,10 +17,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// A lease is extended when this part of it is over, so the application gets at least the rest.
+/// A lease is extended after 1/3 of its duration, so the application gets at least the other 2/3.
 const EXTENDED_AFTER: u32 = 3;
 
-/// See the module documentation.
+/// Buffers a consumer's received messages and errors until the application takes them.
 #[derive(Debug)]
 pub(crate) struct Inbox(Mutex<State>);
 
@@ -26,27 +28,28 @@ pub(crate) struct Inbox(Mutex<State>);
 struct State {
     chunks: VecDeque<Chunk>,
     errors: VecDeque<Error>,
-    /// Topics that something may still come from.
+    /// Number of topics that have not ended.
     live: usize,
     wakers: SmallVec<[Waker; 1]>,
 }
 
-/// Deliveries that came together.
+/// Deliveries that arrived together from one queue.
 #[derive(Debug)]
 pub(super) struct Chunk {
     queue: Arc<Queue>,
     epoch: u32,
-    /// Zero where nothing is acknowledged.
+    /// Lease duration, or zero if the topic does not use acknowledgements.
     lease: Duration,
     extend_at: Instant,
     deliveries: VecDeque<Delivered>,
     taken: Room,
 }
 
-/// Leases of a queue that are to be extended.
+/// A delivery queue and the lease extensions to send for it.
 pub(super) type Due = (Arc<Queue>, Vec<Extension>);
 
-/// Room that the application made: messages and encoded bytes.
+/// Flow-control credit, in messages and encoded bytes, that was freed by removing messages from the
+/// buffer.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Room {
     pub(super) messages: u32,
@@ -74,7 +77,7 @@ impl Chunk {
         Chunk { queue, epoch, lease, extend_at, deliveries, taken }
     }
 
-    /// When its leases have to be extended, if it has any.
+    /// Returns when the chunk's leases must be extended, or `None` if it has no leases.
     pub(super) fn extend_at(&self) -> Option<Instant> {
         (!self.lease.is_zero()).then_some(self.extend_at)
     }
@@ -99,12 +102,13 @@ impl Chunk {
 }
 
 impl Inbox {
-    /// An inbox of `live` topics.
+    /// Creates an empty buffer for `live` topics.
     pub(super) fn new(live: usize) -> Inbox {
         Inbox(Mutex::new(State { live, ..State::default() }))
     }
 
-    /// Takes the next message; `None` when there will be none any more.
+    /// Polls for the next message. Yields `None` once the buffer is empty and all topics have
+    /// ended.
     pub(crate) fn poll_next(
         &self,
         context: &mut Context<'_>,
@@ -123,11 +127,11 @@ impl Inbox {
         Poll::Pending
     }
 
-    /// Takes up to `max` messages that are here.
+    /// Moves buffered messages to `into` until it holds `max`, without waiting.
     pub(crate) fn take_ready(&self, max: usize, into: &mut Vec<Message>) {
         while into.len() < max {
             let mut state = self.0.lock();
-            // An error waits for its turn.
+            // Leave any error for the next `poll_next`.
             if state.chunks.is_empty() {
                 return;
             }
@@ -141,7 +145,7 @@ impl Inbox {
         self.change(|state| state.chunks.push_back(chunk));
     }
 
-    /// A topic is over: `error` says why, if it is not what the application wanted.
+    /// Records that a topic has ended, and queues `error` for the application if there is one.
     pub(super) fn over(&self, error: Option<Error>) {
         self.change(|state| {
             state.live -= 1;
@@ -157,8 +161,8 @@ impl Inbox {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Forgets what is here of queues that have ended, since all of it comes again, and says how much room that
-    /// made.
+    /// Discards the buffered messages of ended queues, which the broker will redeliver. Returns the
+    /// freed credit.
     pub(super) fn forget(&self, has_ended: impl Fn(&Queue) -> bool) -> Room {
         let mut room = Room::default();
         self.0.lock().chunks.retain(|chunk| {
@@ -172,7 +176,8 @@ impl Inbox {
         room
     }
 
-    /// Forgets deliveries that went to somebody else, and says how much room that made.
+    /// Discards the buffered deliveries whose leases the broker reported as lost. Returns the freed
+    /// credit.
     pub(super) fn forget_stale(&self, queue: &Arc<Queue>, stale: &[Range]) -> Room {
         let mut room = Room::default();
         let mut state = self.0.lock();
@@ -191,7 +196,7 @@ impl Inbox {
         room
     }
 
-    /// The deliveries whose leases are to be extended now, by queue, and when to ask again.
+    /// Returns the lease extensions that are due, by queue, and the time when the next are due.
     pub(super) fn due(&self, now: Instant) -> (Vec<Due>, Option<Instant>) {
         let mut due = Vec::new();
         let mut next = None;
@@ -215,7 +220,7 @@ impl Inbox {
     }
 }
 
-/// A message, and the room that its taking makes.
+/// A message removed from the buffer, and the credit to return once the buffer's lock is released.
 struct Taken {
     message: Message,
     room: Option<Room>,
@@ -235,13 +240,14 @@ impl State {
         while let Some(chunk) = self.chunks.front_mut() {
             let message = chunk.take();
             let is_empty = chunk.deliveries.is_empty();
-            // Told rarely, since each time takes the lock of the session's member.
+            // Return credit in bulk, because each return takes the session consumer's lock.
             let is_due = is_empty || chunk.queue.is_worth_telling(chunk.taken);
             let room = is_due.then(|| std::mem::take(&mut chunk.taken));
             if is_empty {
                 let chunk = self.chunks.pop_front();
                 if let (None, Some(chunk), Some(room)) = (&message, chunk, room) {
-                    // Whatever is left of one whose last deliveries were forgotten.
+                    // The chunk's last deliveries were discarded as stale; return the credit it
+                    // still holds.
                     chunk.queue.give_back(room);
                 }
             }

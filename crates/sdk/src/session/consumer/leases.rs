@@ -1,7 +1,8 @@
-//! What a worker holds. Unlike other deliveries these belong to their topic and not to the queue that they came from: whatever
-//! is to be said of one is said to the queue that there is, as often as it takes.
+//! The leases of a worker's running tasks.
 //!
-//! Law: a lease is lost only when the broker says so.
+//! Unlike ordinary deliveries, they survive reconnects: they are tracked per topic, and each
+//! command is retried on the topic's current delivery queue. A lease counts as lost only when the
+//! broker reports it lost.
 
 use super::inbox::Room;
 use super::member::Queue;
@@ -18,7 +19,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Pause before something is said again that the broker has not taken.
+/// Delay before resending a command that the broker did not accept.
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// All leases of one worker.
@@ -30,12 +31,13 @@ pub(crate) struct Leases {
 #[derive(Default)]
 struct OfTopic {
     queue: Weak<Queue>,
-    /// By offset. Who is taken out of here hears that the lease is lost.
+    /// Held leases by offset. Removing an entry drops its sender, which signals that the lease is
+    /// lost.
     held: BTreeMap<u64, (Range, watch::Sender<()>)>,
     lease_ms: u64,
 }
 
-/// One delivery to a worker.
+/// The lease on one task delivered to a worker.
 #[derive(Debug)]
 pub(crate) struct Lease {
     pub(crate) message: Message,
@@ -44,7 +46,8 @@ pub(crate) struct Lease {
     leases: Arc<Leases>,
 }
 
-/// What a worker can say of a task. Ranges are put in here.
+/// A command that a worker sends to the broker about a task. The delivery range is filled in on
+/// sending.
 pub(crate) enum Word {
     Ack,
     Nack(String),
@@ -54,12 +57,13 @@ pub(crate) enum Word {
 }
 
 impl Leases {
-    /// `start` is given each delivery, and must not wait.
+    /// Creates an empty set of leases. `start` is called for each delivery and must not block.
     pub(crate) fn new(start: impl Fn(Lease) + Send + Sync + 'static) -> Arc<Leases> {
         Arc::new(Leases { topics: Mutex::default(), start: Box::new(start) })
     }
 
-    /// Claims again what is held of the queue's topic.
+    /// Switches a topic to a new delivery queue. After a reconnect, reclaims the leases that are
+    /// still held.
     pub(super) fn joined(&self, queue: &Arc<Queue>) {
         let mut topics = self.topics.lock();
         let is_back = topics.contains_key(queue.topic());
@@ -116,7 +120,7 @@ impl Leases {
         }
     }
 
-    /// The worker has ended.
+    /// Marks every lease as lost, which cancels the running tasks.
     pub(crate) fn lose_all(&self) {
         self.topics.lock().clear();
     }
@@ -144,11 +148,11 @@ impl Lease {
     }
 
     pub(crate) async fn lost(&self) {
-        // Nothing is ever sent.
+        // No value is ever sent, so this returns only when the sender is dropped.
         let _ = self.held.clone().changed().await;
     }
 
-    /// Extends it at each third of its length, until it is lost.
+    /// Extends the lease each time a third of it has elapsed, and returns when it is lost.
     pub(crate) async fn keep(&self) {
         let mut left = self.length;
         while self.message.is_leased
@@ -159,22 +163,25 @@ impl Lease {
         self.lost().await;
     }
 
-    /// Lets the broker send the next task.
+    /// Returns one message of credit, so that the broker can deliver the next task.
     pub(crate) fn make_room(&self) {
         self.message.queue.give_back(Room { messages: 1, bytes: 0 });
     }
 
-    /// Nothing more will be said of it.
+    /// Stops tracking the lease.
     pub(crate) fn end(&self) {
         self.leases.lose(self.message.topic(), &self.message.range());
     }
 
-    /// Returns once the broker has it, with how long the lease lasts from now on, where that is told.
+    /// Sends a command and retries until the broker accepts it. Returns the new lease duration if
+    /// the broker reports one.
     ///
     /// # Errors
-    /// The lease is lost; or the broker has refused a checkpoint or a wait.
+    /// Fails if the lease is lost, or if the broker repeatedly rejects a checkpoint or a park
+    /// command.
     pub(crate) async fn say(&self, word: &Word) -> Result<Option<Duration>, Error> {
-        // One refusal may be of a topic that has just stopped, or be meant for another in the same settlement.
+        // Retry a few rejections: the topic may have just stopped, or the rejection may concern
+        // another task in the same settlement.
         let mut refusals_left =
             if matches!(word, Word::Report(_) | Word::Park(_)) { 3 } else { u64::MAX };
         if !self.message.is_leased {
@@ -186,7 +193,7 @@ impl Lease {
                 return Err(Error::LeaseLost {
                     topic,
                     offset,
-                    why: "it was cancelled or parked, or its lease ran out",
+                    why: "it was cancelled or parked, or its lease expired",
                 });
             }
             let queue = self

@@ -1,4 +1,4 @@
-//! A consumer's inbox and its member in a session driven to and fro, for the bench `path`.
+//! Drives a consumer's receive and ack path without a network, for the `path` benchmark.
 
 use super::crew::{Crew, Spec};
 use super::member::{Member, Queue};
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// One topic's queue, and what a connection gives it.
+/// A consumer with one delivery queue and a prepared batch of messages.
 #[derive(Debug)]
 pub(crate) struct Receiving {
     crew: Arc<Crew>,
     member: Arc<Member>,
     queue: Arc<Queue>,
-    /// Encoded messages as they lie in the connection's buffer.
+    /// Encoded messages, as they would be in the connection's receive buffer.
     received: EncodedMessages,
     offset: u64,
 }
@@ -42,8 +42,10 @@ impl Receiving {
         let (crew, _) =
             Crew::new(&cluster, Spec { leases: None, open, credit, ack_linger }, Vec::new());
         let member = link.add_consumer(|number| Member::new(number, &link, &crew));
-        let member = member.expect("the session goes on");
-        let queue = member.joined(Joined { queue: 1, ..Joined::default() }).expect("a topic's");
+        let member = member.expect("the session is open");
+        let queue = member
+            .joined(Joined { queue: 1, ..Joined::default() })
+            .expect("a nonzero queue number creates a queue");
         member.collect(Instant::now(), &mut ClientFrame::default());
         Receiving { crew, member, queue, received, offset: 0 }
     }
@@ -51,7 +53,8 @@ impl Receiving {
     pub(crate) fn round(&mut self) -> usize {
         let bytes = self.received.bytes();
         let messages = (self.offset..).zip(self.received.ranges()).map(|(offset, range)| {
-            let record = Record::parse_body(bytes.slice(range)).expect("our own");
+            let record =
+                Record::parse_body(bytes.slice(range)).expect("the benchmark encoded this record");
             Delivered { offset: Offset(offset), attempt: 1, record }
         });
         let messages = messages.collect();
@@ -70,7 +73,7 @@ impl Receiving {
         }
         let mut frame = ClientFrame::default();
         self.member.collect(Instant::now(), &mut frame);
-        let [settle] = &frame.rest.settles[..] else { panic!("acks are to be sent") };
+        let [settle] = &frame.rest.settles[..] else { panic!("expected exactly one settlement") };
         assert_eq!(settle.acks.len(), 1, "one range");
         self.queue.settled(Settled { queue: 1, id: settle.id, ..Settled::default() });
         seen

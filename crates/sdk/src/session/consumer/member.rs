@@ -1,12 +1,13 @@
-//! A consumer in one session: what it has to say to the broker, and the queues of the topics that it joined.
+//! A consumer's state within one broker session: its outgoing requests and the delivery queues of
+//! the topics that it joined.
 //!
-//! The sending half is pulled, as with publishing: whenever the connection takes more, all acks, nacks,
-//! extensions and credit that wait go with one frame. Of each queue only so many settlements are unanswered at
-//! a time, so what comes meanwhile is gathered. Acks that nobody awaits linger, so that one frame carries those
-//! of several messages.
+//! Whenever the connection can send, all pending acks, nacks, lease extensions and credit go out in
+//! one frame. Each queue has a limited number of settlements (batches of acks, nacks and
+//! extensions) in flight, and later ones accumulate. Acks that are not awaited linger, so that one
+//! frame carries several.
 //!
-//! Law: a delivery belongs to the queue that it came from; when that has ended, it means nothing. Locks are
-//! taken in the order crew, link, member, inbox.
+//! Invariant: a delivery can be settled only on the queue that it came from. Lock order:
+//! supervisor, broker session, session consumer, prefetch buffer.
 
 use super::crew::Crew;
 use super::inbox::{Chunk, Room};
@@ -25,12 +26,12 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-/// Settlements of one queue that may be unanswered at a time.
+/// Maximum number of settlement requests in flight per delivery queue.
 const UNANSWERED_MAX: usize = 2;
-/// Messages whose acks do not linger any longer.
+/// Number of acked messages at which lingering acks are sent immediately.
 const LINGERING_MAX: u64 = 100;
 
-/// See the module documentation.
+/// One consumer's state in the session with one broker.
 #[derive(Debug)]
 pub(crate) struct Member {
     number: u32,
@@ -42,32 +43,33 @@ pub(crate) struct Member {
 #[derive(Debug, Default)]
 struct Outgoing {
     is_opened: bool,
-    /// Topics that the broker is yet to be asked for.
+    /// Topics whose join requests have not been sent yet.
     joins: Vec<String>,
     room: Room,
     queues: ByNumber<Sheet>,
-    /// Queues with something to settle that may be sent, each once.
+    /// Numbers of the queues that have a settlement ready to send, without duplicates.
     waiting: Vec<u32>,
-    /// Until when that may wait for more; `None` once it may not.
+    /// Deadline until which the pending settlements may linger, or `None` if they must be sent now.
     lingers: Option<Instant>,
-    /// Messages that the acks among it are of.
+    /// Number of messages covered by the pending acks.
     acked: u64,
     last_id: u64,
-    /// With what haste it is in its link's list of those that have something to send, if it is.
+    /// Urgency with which this consumer is on the session's ready list, or `None` if it is not on
+    /// it.
     marked: Option<Haste>,
     close: Close,
 }
 
-/// What there is to be said of the messages of one queue.
+/// The unsent and in-flight settlements of one delivery queue.
 #[derive(Debug, Default)]
 struct Sheet {
     acks: Ranges,
-    /// All but the acks.
+    /// Everything to send except acks: nacks, extensions, progress reports and parks.
     rest: Settle,
     answer: Option<Arc<Answer>>,
-    /// It is among those that wait to be sent.
+    /// Whether the queue is in `ready_queues`.
     is_waiting: bool,
-    /// Settlements that are not answered, the oldest first.
+    /// Settlements that await the broker's response, oldest first.
     unanswered: SmallVec<[Unanswered; UNANSWERED_MAX]>,
 }
 
@@ -84,11 +86,12 @@ enum Close {
     No,
     Wanted,
     Sent,
-    /// The broker has let it go, or the session is over.
+    /// The broker confirmed the close, or the session ended.
     Gone,
 }
 
-/// What a consumer gets from one topic, until it leaves that.
+/// The stream of deliveries from one topic to one consumer, from its join until it leaves the
+/// topic.
 #[derive(Debug)]
 pub(crate) struct Queue {
     number: u32,
@@ -97,7 +100,8 @@ pub(crate) struct Queue {
 }
 
 impl Outgoing {
-    /// How soon it has to send, if it has something that does not linger.
+    /// Returns the urgency of the pending output, or `None` if there is none or it may still
+    /// linger.
     fn haste(&self, has_credit: bool) -> Option<Haste> {
         if matches!(self.close, Close::Sent | Close::Gone) {
             return None;
@@ -108,7 +112,8 @@ impl Outgoing {
         (self.lingers.is_none() && !self.waiting.is_empty()).then_some(Haste::Patient)
     }
 
-    /// Puts a queue among those that wait to be sent, if it has something and may send it.
+    /// Adds a queue to `ready_queues` if it has a pending settlement and is below the in-flight
+    /// limit.
     fn wait(&mut self, queue: u32) {
         let Some(sheet) = self.queues.get_mut(&queue) else { return };
         let may_be_sent = sheet.answer.is_some() && sheet.unanswered.len() < UNANSWERED_MAX;
@@ -131,9 +136,11 @@ impl Sheet {
     }
 }
 
-/// Tells those who wait for an answer that there will be none.
+/// Fails the given settlements because no response will arrive.
 fn lose(answers: impl IntoIterator<Item = Arc<Answer>>) {
-    let lost = Outcome::Lost("it left the topic, or its session ended, before the broker answered");
+    let lost = Outcome::Lost(
+        "the consumer left the topic, or its session ended, before the broker responded",
+    );
     answers.into_iter().for_each(|answer| answer.tell(lost.clone()));
 }
 
@@ -143,7 +150,8 @@ impl Member {
         Arc::new(Member { number, link, crew, outgoing: Mutex::default() })
     }
 
-    /// Changes what is to be sent, then tells the link if it has to know.
+    /// Modifies the pending output, then notifies the session if it became ready, more urgent, or
+    /// started to linger.
     fn change<T>(self: &Arc<Member>, change: impl FnOnce(&mut Outgoing) -> T) -> T {
         let mut outgoing = self.outgoing.lock();
         let lingered = outgoing.lingers;
@@ -163,12 +171,12 @@ impl Member {
         changed
     }
 
-    /// Asks for the messages of a topic.
+    /// Queues a request to join `topic`.
     pub(super) fn join(self: &Arc<Member>, topic: &str) {
         self.change(|outgoing| outgoing.joins.push(topic.to_owned()));
     }
 
-    /// The application made room.
+    /// Adds freed credit to be sent to the broker.
     pub(super) fn give_back(self: &Arc<Member>, room: Room) {
         self.change(|outgoing| {
             outgoing.room.messages += room.messages;
@@ -176,12 +184,12 @@ impl Member {
         });
     }
 
-    /// Somebody awaits the answer to what waits.
+    /// Sends the pending settlements without lingering, because a caller awaits the response.
     pub(super) fn hurry(self: &Arc<Member>) {
         self.change(|outgoing| outgoing.lingers = None);
     }
 
-    /// The application is done: what it holds goes back.
+    /// Queues a request to close the consumer, which releases its unacknowledged messages.
     pub(super) fn close(self: &Arc<Member>) {
         self.change(|outgoing| {
             if outgoing.close == Close::No {
@@ -190,31 +198,31 @@ impl Member {
         });
     }
 
-    /// Whether nothing will come of it any more.
+    /// Returns whether the consumer is closed or its session has ended.
     pub(super) fn is_gone(&self) -> bool {
         self.outgoing.lock().close == Close::Gone
     }
 
-    /// The broker is silent about it, so a late answer must not find it.
+    /// Removes the consumer from its session after a timeout, so that late responses are ignored.
     pub(super) fn abandon(&self, silence_max: Duration) {
         let answers = self.outgoing.lock().end();
         lose(answers);
         self.link.leave_consumer(self.number, silence_max);
     }
 
-    /// When the first settlement that is not answered should have been.
+    /// Returns the earliest response deadline of the settlements in flight.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let outgoing = self.outgoing.lock();
         let firsts = outgoing.queues.values().filter_map(|sheet| sheet.unanswered.first());
         firsts.map(|first| first.deadline).min()
     }
 
-    /// The numbers of its queues.
+    /// Returns the numbers of the consumer's delivery queues.
     pub(crate) fn queues(&self) -> Vec<u32> {
         self.outgoing.lock().queues.keys().copied().collect()
     }
 
-    /// Adds to `frame` what it has to send.
+    /// Moves the consumer's pending requests into `frame`.
     pub(crate) fn collect(&self, now: Instant, frame: &mut ClientFrame) {
         let mut outgoing = self.outgoing.lock();
         let outgoing = &mut *outgoing;
@@ -237,7 +245,7 @@ impl Member {
         }
         let closes = outgoing.close == Close::Wanted;
         let deadline = now + self.crew.timeout();
-        // What is sent anyway takes along what lingers.
+        // A frame is being sent anyway, so include the lingering acks.
         (outgoing.lingers, outgoing.acked) = (None, 0);
         if closes {
             outgoing.waiting = outgoing.queues.keys().copied().collect();
@@ -262,7 +270,8 @@ impl Member {
         }
     }
 
-    /// What the consumer gets from a topic from now on; nothing by itself where it follows a pattern.
+    /// Handles a join confirmation and returns the new delivery queue. The confirmation of a
+    /// pattern has no queue.
     pub(crate) fn joined(self: &Arc<Member>, joined: Joined) -> Option<Arc<Queue>> {
         let Joined { queue: number, topic, .. } = joined;
         let topic: Arc<str> = topic.into();
@@ -284,14 +293,14 @@ impl Member {
         self.crew.left(self, left);
     }
 
-    /// The broker let it go, as was asked.
+    /// Handles the broker's confirmation of a close request.
     pub(crate) fn closed(&self) {
         let answers = self.outgoing.lock().end();
         lose(answers);
         self.crew.member_is_gone(self, None);
     }
 
-    /// The session is over.
+    /// Handles the end of the session.
     pub(crate) fn detached(&self, trouble: &Trouble) {
         let answers = self.outgoing.lock().end();
         lose(answers);
@@ -308,7 +317,7 @@ impl Queue {
         &self.topic
     }
 
-    /// Whether it is one of `member`.
+    /// Returns whether this queue belongs to the given session consumer.
     pub(super) fn is_of(&self, member: &Member) -> bool {
         std::ptr::eq(&*self.member, member)
     }
@@ -317,12 +326,12 @@ impl Queue {
         self.number == number && self.is_of(member)
     }
 
-    /// The application made room for the consumer.
+    /// Adds freed credit to be sent to the broker.
     pub(super) fn give_back(&self, room: Room) {
         self.member.give_back(room);
     }
 
-    /// Whether this much room should be told to the broker.
+    /// Returns whether enough credit has been freed to send it to the broker.
     pub(super) fn is_worth_telling(&self, room: Room) -> bool {
         self.member.crew.is_worth_telling(room)
     }
@@ -338,7 +347,7 @@ impl Queue {
     pub(crate) fn settled(self: &Arc<Queue>, settled: Settled) {
         if !settled.failure.is_empty() {
             let (who, reason) = (self.member.crew.who(&self.topic), &settled.failure);
-            tracing::warn!(%reason, "acks of {who} were not taken");
+            tracing::warn!(%reason, "the broker failed to record the acks of {who}");
         }
         self.member.crew.leases().inspect(|leases| leases.settled(&self.topic, &settled));
         if !settled.stale.is_empty() {
@@ -357,8 +366,8 @@ impl Queue {
         }
     }
 
-    /// Adds to what is said of this queue next. It is sent after `linger`, or earlier if something else needs
-    /// to be.
+    /// Adds a request to this queue's next settlement, which is sent after `linger` or with an
+    /// earlier frame.
     fn ask(
         &self,
         deliveries: Ranges,
@@ -387,7 +396,9 @@ impl Queue {
         });
         let answering = match asked {
             Some(answer) => Answering::Asked(answer),
-            None => Answering::Known(Err("the queue it came from has ended")),
+            None => Answering::Known(Err(
+                "the consumer has left the topic or reconnected since the delivery",
+            )),
         };
         Ticket::new(Arc::clone(&self.topic), deliveries, answering)
     }
@@ -399,7 +410,7 @@ impl Queue {
         })
     }
 
-    /// Says at once what is no ack.
+    /// Adds a request other than an ack to the next settlement, and sends it without lingering.
     pub(super) fn say(&self, of: Ranges, add: impl FnOnce(&mut Settle)) -> Ticket {
         self.ask(of, Duration::ZERO, 0, |sheet, _| add(&mut sheet.rest))
     }
@@ -414,7 +425,7 @@ impl Queue {
         self.say(Ranges::one(range), |settle| settle.extensions.push(extension))
     }
 
-    /// Asks for more time for what waits in the inbox; nobody awaits the answer.
+    /// Extends the leases of prefetched messages without waiting for the response.
     pub(super) fn keep(&self, extensions: Vec<Extension>) {
         drop(self.say(Ranges::default(), |settle| settle.extensions.extend(extensions)));
     }

@@ -1,4 +1,4 @@
-//! A message that was received.
+//! The public type of a received message.
 
 use super::member::Queue;
 use super::ranges::Range;
@@ -9,9 +9,9 @@ use danube_wire::record::Record;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A message that this consumer holds, until it is acked, nacked, or its lease runs out.
+/// A received message. The consumer holds it until it is acked or nacked, or its lease expires.
 ///
-/// Nothing of it is decoded before it is asked for.
+/// Fields are decoded lazily, on access.
 ///
 /// ```no_run
 /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -32,7 +32,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// The payload; shares the memory of what was received.
+    /// Returns the payload without copying it.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -43,7 +43,7 @@ impl Message {
         self.record.payload()
     }
 
-    /// The value of one attribute.
+    /// Returns the value of the attribute `name`, if it is set.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -54,7 +54,7 @@ impl Message {
         self.record.attribute(name)
     }
 
-    /// All attributes.
+    /// Returns a copy of all attributes.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -67,7 +67,7 @@ impl Message {
         self.record.attributes()
     }
 
-    /// The routing key, where the producer gave one.
+    /// Returns the routing key, if the producer set one.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -78,7 +78,7 @@ impl Message {
         self.record.routing_key()
     }
 
-    /// The topic partition.
+    /// Returns the topic partition that the message came from.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -89,7 +89,7 @@ impl Message {
         self.queue.topic()
     }
 
-    /// The position within the topic partition, counted from 0.
+    /// Returns the zero-based offset within the partition.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -100,7 +100,7 @@ impl Message {
         self.offset
     }
 
-    /// Which delivery of the message this is; the first is 1.
+    /// Returns the delivery attempt number, starting at 1.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -113,7 +113,7 @@ impl Message {
         self.attempt
     }
 
-    /// When the producer says that it published it, in milliseconds since the Unix epoch.
+    /// Returns the publish time set by the producer, in milliseconds since the Unix epoch.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -124,7 +124,7 @@ impl Message {
         self.record.publish_time().0
     }
 
-    /// The name of the producer.
+    /// Returns the name of the producer.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -135,7 +135,7 @@ impl Message {
         self.record.producer_name()
     }
 
-    /// The id of the payload's schema, where the producer has one.
+    /// Returns the id of the payload's schema, if the producer used one.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -146,7 +146,7 @@ impl Message {
         self.record.schema_id()
     }
 
-    /// The version of the payload's schema, where the producer has one.
+    /// Returns the version of the payload's schema, if the producer used one.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -157,8 +157,8 @@ impl Message {
         self.record.schema_version()
     }
 
-    /// The trace that it was published in (W3C trace context), to be the parent of the span in
-    /// which it is worked on; empty when it came without one.
+    /// Returns the W3C trace context in which the message was published, for use as the parent of
+    /// the processing span. The context is empty if the message carries none.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
@@ -174,17 +174,17 @@ impl Message {
         trace_context::extract(|name| self.attribute(name).map(str::to_owned))
     }
 
-    /// The last checkpoint of an earlier delivery.
+    /// Returns the last checkpoint that an earlier delivery attempt saved, if any.
     pub fn checkpoint(&self) -> Option<Vec<u8>> {
         self.record.saved(attribute::CHECKPOINT)
     }
 
-    /// What it was resumed with, if it has been parked.
+    /// Returns the answer that the task was resumed with, if it was parked.
     pub fn answer(&self) -> Option<Vec<u8>> {
         self.record.saved(attribute::ANSWER)
     }
 
-    /// The delivery as the wire names it.
+    /// Returns the wire range that identifies this delivery.
     pub(crate) fn range(&self) -> Range {
         Range { first: self.offset, count: 1, attempt: self.attempt, epoch: self.epoch }
     }

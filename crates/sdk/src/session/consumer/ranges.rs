@@ -1,10 +1,8 @@
-//! Deliveries as ranges, the way the wire wants them.
-//!
-//! Law: ranges name exactly the deliveries that were added, in as few as their order allows.
+//! Compresses sets of deliveries into the offset ranges that the wire protocol uses.
 
 pub(crate) use danube_wire::proto::stream::Range;
 
-/// Deliveries; one range of them takes no memory of its own.
+/// A list of delivery ranges. A single range needs no allocation.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Ranges {
     last: Option<Range>,
@@ -16,7 +14,8 @@ impl Ranges {
         Ranges { last: Some(range), others: Vec::new() }
     }
 
-    /// Adds one range; the next delivery of the same kind makes the last range longer.
+    /// Appends a range, merging it into the last one if it is contiguous and has the same attempt
+    /// and epoch.
     pub(crate) fn push(&mut self, range: Range) {
         match &mut self.last {
             Some(last) if joins(last, &range) => last.count += range.count,
@@ -29,7 +28,7 @@ impl Ranges {
         self.others.iter().chain(&self.last)
     }
 
-    /// Sorted, and joined where they touch.
+    /// Returns the ranges sorted, with adjacent ones merged.
     pub(crate) fn into_sorted(self) -> Vec<Range> {
         let mut ranges = self.others;
         ranges.extend(self.last);
@@ -50,7 +49,8 @@ fn joins(last: &Range, next: &Range) -> bool {
         && last.epoch == next.epoch
 }
 
-/// The first delivery that both name.
+/// Returns the first offset that is in both ranges, provided that they have the same attempt and
+/// epoch.
 pub(crate) fn first_common(one: &Range, other: &Range) -> Option<u64> {
     let first = one.first.max(other.first);
     let end = |range: &Range| range.first.saturating_add(u64::from(range.count));

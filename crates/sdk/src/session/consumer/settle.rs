@@ -1,6 +1,7 @@
-//! Answers to acks, nacks and extensions: one shared state per settlement, futures for each caller.
+//! Futures for the responses to acks, nacks and lease extensions. All requests in one settlement
+//! share one response.
 //!
-//! Law: every answer that is waited for comes, if only as the error that the queue ended.
+//! Invariant: every future resolves, with an error if its delivery queue ends first.
 
 use super::member::Member;
 use super::ranges::{Ranges, first_common};
@@ -14,20 +15,20 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// What became of one settlement.
+/// The result of one settlement request.
 #[derive(Debug, Clone)]
 pub(crate) enum Outcome {
-    /// The broker's answer.
+    /// The broker responded.
     Settled(Arc<Settled>),
-    /// The queue ended before it came, and the deliveries with it.
+    /// The delivery queue ended before the response arrived, which invalidated its deliveries.
     Lost(&'static str),
 }
 
-/// The answer to one settlement, shared by all who asked for something in it.
+/// Holds the response to one settlement request, shared by all callers that contributed to it.
 #[derive(Debug)]
 pub(crate) struct Answer {
     waiting: Mutex<Waiting>,
-    /// Whoever sends it.
+    /// The session consumer that sends the settlement.
     member: Weak<Member>,
 }
 
@@ -35,7 +36,7 @@ pub(crate) struct Answer {
 struct Waiting {
     outcome: Option<Outcome>,
     wakers: SmallVec<[Waker; 1]>,
-    /// Somebody awaits it, and the member knows.
+    /// Whether a caller awaits the response and lingering has already been stopped.
     is_awaited: bool,
 }
 
@@ -73,7 +74,7 @@ impl Answer {
     }
 }
 
-/// Deliveries of one topic and the answer about them.
+/// One caller's share of a settlement: its deliveries on one topic and the source of the result.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     pub(crate) topic: Arc<str>,
@@ -82,12 +83,12 @@ pub(crate) struct Ticket {
     slot: usize,
 }
 
-/// Where an answer comes from.
+/// The source of a settlement's result.
 #[derive(Debug)]
 pub(crate) enum Answering {
-    /// From the broker.
+    /// The result comes from the broker's response.
     Asked(Arc<Answer>),
-    /// From here: there is nothing to ask.
+    /// The result is known locally, and no request is sent.
     Known(Result<(), &'static str>),
 }
 
@@ -102,7 +103,8 @@ impl Ticket {
         Error::LeaseLost { topic: self.topic.to_string(), offset, why }
     }
 
-    /// The broker's answer, when it is about these deliveries and not a refusal of them.
+    /// Polls for the broker's response. Fails if the settlement was not recorded or one of these
+    /// deliveries is stale.
     fn poll(&mut self, context: &Context<'_>) -> Poll<Result<Option<Arc<Settled>>, Error>> {
         let outcome = match &self.answer {
             Answering::Known(Ok(())) => return Poll::Ready(Ok(None)),
@@ -126,7 +128,8 @@ impl Ticket {
                     None => Ok(Some(settled)),
                     Some(offset) => Err(self.lost(
                         Some(offset),
-                        "its lease ran out, it was settled before, or the subscription was moved",
+                        "its lease expired, it was already settled, or the subscription's \
+                         cursor was moved",
                     )),
                 }
             }
@@ -134,9 +137,11 @@ impl Ticket {
     }
 }
 
-/// An ack or nack on its way. It is sent without being awaited, an ack together with those of the next
-/// few milliseconds ([`ack_linger`](crate::ConsumerBuilder::ack_linger)). Await it to have it sent at
-/// once, and to know that the broker has it, as durable as a publish of the topic.
+/// A pending ack or nack, which is sent whether or not it is awaited.
+///
+/// An ack that is not awaited is batched with those of the next few milliseconds
+/// ([`ack_linger`](crate::ConsumerBuilder::ack_linger)). Awaiting it sends it immediately, and
+/// completes when the broker has recorded it as durably as a publish on the topic.
 ///
 /// ```no_run
 /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -169,8 +174,10 @@ impl Future for Ack {
     }
 }
 
-/// A lease extension on its way. It is sent without being awaited; its output is how long the
-/// broker granted, from the moment of its answer; `None` where nothing is acknowledged.
+/// A pending lease extension, which is sent whether or not it is awaited.
+///
+/// Resolves to the duration that the broker granted, counted from its response, or to `None` if the
+/// topic does not use acknowledgements.
 ///
 /// ```no_run
 /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {

@@ -1,44 +1,46 @@
-//! When a frame is worth sending.
+//! Decides when a session sends a frame, in the manner of Nagle's algorithm.
 //!
-//! A frame costs both sides more than ten small messages do, and a client with many topics would send a frame for each few of
-//! them. So while many answers are awaited, what is small waits for company, as in Nagle's algorithm: until the frame is half as
-//! large as what is under way, which takes no longer than half a round trip.
+//! A frame costs both sides more than ten small messages, and a client with many topics would
+//! otherwise send very small frames. While many responses are outstanding, small writes wait until
+//! the number of ready senders reaches half the number of outstanding responses, which takes at
+//! most half a round trip.
 //!
-//! Law: with fewer than four answers awaited nothing waits, and nothing waits longer than [`WAIT_MAX`] after the last frame, and the
-//! tick of the runtime's timer.
+//! Invariant: nothing is delayed while fewer than four responses are outstanding, and no delay
+//! extends past [`WAIT_MAX`] after the last frame, plus one timer tick.
 
 use std::time::{Duration, Instant};
 
-/// So many speakers are worth a frame, however much is under way.
+/// Number of ready senders that always triggers a frame, however many responses are outstanding.
 const SPEAKERS_ENOUGH: usize = 100;
-/// An answer that takes longer is that of a slow topic, which others must not wait for.
+/// Maximum delay after the last frame. A response that takes longer comes from a slow topic, which
+/// must not hold up the others.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// Whether what a producer or a consumer has to say may wait for others.
+/// Whether a producer's or consumer's pending data may be delayed to share a frame with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Haste {
-    /// A batch that is not full, or acks.
+    /// May be delayed: a partial batch, or acks.
     Patient,
-    /// Anything else.
+    /// Must be sent immediately: full batches, credit and control requests.
     Urgent,
 }
 
-/// See the module documentation.
+/// Delays small frames while many responses are outstanding.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Answers that are soon to come, at least.
+    /// Lower bound on the number of responses that are expected soon.
     awaited: usize,
     is_urgent: bool,
     last_frame: Option<Instant>,
 }
 
 impl Pace {
-    /// Somebody has something to say.
+    /// Records that a sender became ready with the given urgency.
     pub(super) fn asked(&mut self, haste: Haste) {
         self.is_urgent |= haste == Haste::Urgent;
     }
 
-    /// Whether what so many have to say is to be sent now.
+    /// Returns whether a frame should be sent now, given the number of ready senders.
     pub(super) fn is_due(&self, speakers: usize) -> bool {
         speakers >= if self.is_urgent { 1 } else { self.enough() }
     }
@@ -47,12 +49,12 @@ impl Pace {
         (self.awaited / 2).clamp(1, SPEAKERS_ENOUGH)
     }
 
-    /// All who had something to say are about to.
+    /// Resets the urgency after the ready senders have been taken for a frame.
     pub(super) fn taken(&mut self) {
         self.is_urgent = false;
     }
 
-    /// A frame has left that brings so many answers.
+    /// Records a sent frame and the number of responses that it will cause.
     pub(super) fn sent(&mut self, answers: usize, now: Instant) {
         self.awaited += answers;
         self.last_frame = Some(now);
@@ -62,7 +64,8 @@ impl Pace {
         self.awaited = self.awaited.saturating_sub(answers);
     }
 
-    /// Until when anybody may be kept waiting; from then on the answers are not counted on.
+    /// Returns the time until which senders may be delayed. Once it has passed, the outstanding
+    /// responses no longer count.
     pub(super) fn deadline(&mut self, now: Instant) -> Option<Instant> {
         let deadline = self.last_frame.filter(|_| self.enough() > 1)? + WAIT_MAX;
         if deadline <= now {
@@ -76,7 +79,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// How many patient speakers it takes for a frame.
+    /// Returns the smallest number of ready senders that triggers a frame.
     fn least(pace: &Pace) -> Option<usize> {
         (0..1_000).find(|speakers| pace.is_due(*speakers))
     }

@@ -1,6 +1,6 @@
-//! One sealed batch, and what of it is answered.
+//! Sealed batches, their buffers, and tracking of which messages the broker has responded to.
 //!
-//! Law: a message is resolved once, however often the broker answers it.
+//! Invariant: each message is resolved once, even if the broker responds to it several times.
 
 use super::receipt::{BatchState, Outcome};
 use crate::error::Error;
@@ -12,18 +12,21 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Encoded bytes of messages that one frame gathers; a larger batch goes alone. The broker begins with a frame only once it has all
-/// of it: where one holds all that an application has in flight, client, broker and disk work by turns instead of together.
-/// It is a little less than the 64 KiB that TLS writes, and a broker reads, with one call of the system.
+/// Target size of the encoded messages in one frame; a larger batch is sent in a frame of its own.
+///
+/// The broker processes only complete frames, so a frame that held everything in flight would stop
+/// client, broker and disk from working in parallel. The value is just below the 64 KiB that TLS
+/// writes, and the broker reads, in one system call.
 const FRAME_LEN_MAX: usize = 60 * 1024;
 
-/// Batches up to this size share blocks of memory, in bytes.
+/// Batches up to this many bytes are allocated from shared blocks.
 const SMALL_LEN_MAX: usize = 2 * 1024;
-/// Bytes of such a block; it is freed with the last of its batches.
+/// Size in bytes of a shared block for small batches. A block is freed with its last batch.
 const BLOCK_LEN: usize = 32 * 1024;
 
-/// Room for a batch of about `len` bytes. With many topics each message is a batch, which one thread makes and another one frees:
-/// that is what a system's allocator is slowest at.
+/// Allocates a buffer for a batch of about `len` bytes. Small buffers come from a thread-local
+/// block: with many topics every message is its own batch, allocated on one thread and freed on
+/// another, which is slow with system allocators.
 pub(super) fn buffer(len: usize) -> BytesMut {
     thread_local!(static BLOCK: RefCell<BytesMut> = RefCell::default());
     if len > SMALL_LEN_MAX {
@@ -38,12 +41,12 @@ pub(super) fn buffer(len: usize) -> BytesMut {
     })
 }
 
-/// How much more goes into a frame.
+/// The number of message bytes that still fit into the frame being assembled.
 #[derive(Debug)]
 pub(crate) struct Budget(usize);
 
 impl Budget {
-    /// That of one frame.
+    /// Returns the budget of an empty frame.
     pub(crate) fn of_frame() -> Budget {
         Budget(FRAME_LEN_MAX)
     }
@@ -57,7 +60,7 @@ impl Budget {
     }
 }
 
-/// Something to be told to the waiting.
+/// The outcome for a range of messages in a batch, not yet delivered to their receipts.
 #[derive(Debug)]
 pub(super) struct Resolution {
     pub(super) state: Arc<BatchState>,
@@ -65,31 +68,32 @@ pub(super) struct Resolution {
     pub(super) outcome: Outcome,
 }
 
-/// Nearly always an answer is about one batch.
+/// A list of publish outcomes, inline for the common case that a response covers one batch.
 pub(super) type Resolutions = SmallVec<[Resolution; 1]>;
 
 impl Resolution {
-    /// Tells it.
+    /// Delivers the outcome to the receipts and wakes their tasks.
     pub(super) fn tell(self) {
         self.state.tell(self.messages, self.outcome);
     }
 }
 
-/// A sealed batch that is not answered, or not all of it.
+/// A batch that takes no more messages and still has unresolved ones.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) state: Arc<BatchState>,
     pub(super) messages: EncodedMessages,
     pub(super) deadline: Instant,
-    /// Sequence of its first message; 0 before it is sent.
+    /// Sequence number of the first message, or 0 until the batch is sent.
     pub(super) first_sequence: u64,
-    /// Index of its first message within `state`.
+    /// Index of the first message within `state`. Nonzero after a split.
     base: u32,
-    /// Messages, counted from 0, of which nothing is known, in order.
+    /// Indexes of the messages that have no response yet, in order.
     unanswered: Unanswered,
 }
 
-/// Nearly always a batch is answered whole.
+/// The messages of a batch that have no response yet. `All` avoids an allocation in the common case
+/// of one response per batch.
 #[derive(Debug)]
 enum Unanswered {
     All,
@@ -112,12 +116,12 @@ impl Pending {
         }
     }
 
-    /// Encoded bytes.
+    /// Returns the encoded size in bytes.
     pub(super) fn len(&self) -> u64 {
         self.messages.bytes().len() as u64
     }
 
-    /// The sequence behind its last message.
+    /// Returns the sequence number that follows the last message.
     pub(super) fn end_sequence(&self) -> u64 {
         self.first_sequence + u64::from(self.messages.count())
     }
@@ -126,7 +130,7 @@ impl Pending {
         matches!(&self.unanswered, Unanswered::Some(ranges) if ranges.is_empty())
     }
 
-    /// Resolves those of `sequences` that are not answered.
+    /// Resolves the messages in `sequences` that are still unresolved.
     pub(super) fn answer(
         &mut self,
         sequences: Range<u64>,
@@ -158,7 +162,7 @@ impl Pending {
         self.unanswered = Unanswered::Some(rest);
     }
 
-    /// Fails whatever is not answered.
+    /// Fails all unresolved messages with `error`.
     pub(super) fn give_up(&mut self, error: &Error, resolved: &mut Resolutions) {
         let all = self.first_sequence..self.end_sequence();
         self.answer(all, &|_| Outcome::Failed(Box::new(error.clone())), resolved);
@@ -172,8 +176,9 @@ impl Pending {
         }
     }
 
-    /// When everything before `sequence` is answered: what is from there on, as a batch of its
-    /// own, leaving this one answered. `None` when it has to be sent as a whole.
+    /// Splits off the messages from `sequence` on as a new batch, and leaves this one fully
+    /// resolved. Returns `None` if `sequence` is not inside the batch or an earlier message is
+    /// unresolved; the batch must then be resent whole.
     pub(super) fn split_off_unanswered(&mut self, sequence: u64) -> Option<Pending> {
         let at = u32::try_from(sequence.checked_sub(self.first_sequence)?).ok()?;
         if at == 0 || at >= self.messages.count() {
@@ -199,7 +204,7 @@ impl Pending {
     }
 }
 
-/// The first `at` messages, and the others; both share the bytes.
+/// Splits encoded messages after the first `at`, without copying.
 fn split(messages: &EncodedMessages, at: u32) -> (EncodedMessages, EncodedMessages) {
     let bytes = messages.bytes();
     let cut = messages.ranges().take(at as usize).last().map_or(0, |range| range.end);

@@ -1,8 +1,8 @@
-//! One producer on one topic partition: its queue, and the session with a broker that it has.
+//! A producer on one topic partition: connects its send queue to a broker session. `attach` handles
+//! reconnecting.
 //!
-//! What is sent when is the queue's; how a session begins again is in `attach`.
-//!
-//! Law: locks are taken in the order lane, link, and nobody is woken under one.
+//! Invariant: the partition producer's lock is taken before the session's, and no task is woken
+//! while either is held.
 
 mod attach;
 
@@ -24,7 +24,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// What a producer wants to be.
+/// The settings that a producer requests when it opens on a partition.
 #[derive(Debug, Clone)]
 pub(crate) struct Spec {
     pub(crate) topic: Arc<str>,
@@ -34,18 +34,18 @@ pub(crate) struct Spec {
     pub(crate) schema: Option<SchemaReference>,
 }
 
-/// See the module documentation.
+/// Publishes to one topic partition through the session with its broker.
 #[derive(Debug)]
 pub(crate) struct Lane {
     spec: Spec,
     who: String,
     timeout: Duration,
     inner: Mutex<Inner>,
-    /// Something was answered.
+    /// Notified when a response may have freed capacity in the flow-control window.
     room: Notify,
-    /// The session changed, or the producer was let go.
+    /// Notified when the attachment state changes or the producer is released.
     changed: Notify,
-    /// There is an earlier deadline.
+    /// Notified when the send queue may have an earlier deadline.
     sooner: Notify,
 }
 
@@ -53,11 +53,12 @@ pub(crate) struct Lane {
 struct Inner {
     queue: Queue,
     session: Session,
-    /// With what haste it is in its link's list of those that have something to send, if it is.
+    /// Urgency with which this producer is on the session's ready list, or `None` if it is not on
+    /// it.
     marked: Option<Haste>,
-    /// The application let it go.
+    /// Whether the application has closed or dropped the producer.
     is_released: bool,
-    /// Tasks that wait for room.
+    /// Number of tasks that are blocked by backpressure.
     waiting: usize,
 }
 
@@ -70,17 +71,19 @@ enum Session {
     Closed,
 }
 
-/// What came of a producer's turn in a frame.
+/// The result of adding one producer's batches to a frame.
 #[derive(Debug, Default)]
 pub(crate) struct Collected {
-    /// It had nothing under way, and has now: an answer is to come that is not joined to an earlier one.
+    /// Whether the producer went from idle to having a batch in flight, so that one more separate
+    /// response is expected.
     pub(crate) begins: bool,
-    /// It has more than the frame took.
+    /// Whether the producer has more to send than fitted into the frame.
     pub(crate) has_more: bool,
 }
 
 impl Inner {
-    /// Tells the link that `lane` has something to send, if that is news. Answers whom to wake.
+    /// Puts the producer on the session's ready list if it has something to send, or raises its
+    /// urgency. Returns a waker to wake after unlocking.
     fn mark(&mut self, lane: &Arc<Lane>, now: impl FnOnce() -> Instant) -> Option<Waker> {
         let is_leaving = self.is_released && self.queue.is_empty();
         let (link, haste) = match &self.session {
@@ -118,35 +121,36 @@ impl Lane {
         })
     }
 
-    /// What the broker wanted a person to know when the producer was attached last.
+    /// Returns the broker's warning from the last attach, if any.
     pub(crate) fn warning(&self) -> Option<String> {
         self.inner.lock().queue.warning().map(str::to_owned)
     }
 
-    /// Id and version of the schema that the broker named when the producer was attached last.
+    /// Returns the schema id and version that the broker assigned at the last attach.
     pub(crate) fn schema(&self) -> Option<(u64, u32)> {
         self.inner.lock().queue.schema()
     }
 
-    /// Asks for its state ahead.
+    /// Prefetches the producer's state into the CPU cache.
     pub(crate) fn prefetch(&self) {
         Lines::of(&self.inner).prefetch();
     }
 
-    /// Asks for what an answer to its oldest batch touches.
+    /// Prefetches into the CPU cache the memory that an ack of the oldest batch will touch.
     pub(crate) fn prefetch_oldest(&self) {
         self.inner.lock().queue.lines().into_iter().for_each(Lines::prefetch);
     }
 
-    /// The longest that anything takes.
+    /// Returns the publish timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Adds a message, as soon as there is room for it.
+    /// Enqueues a message, waiting for capacity in the flow-control window if necessary.
     ///
     /// # Errors
-    /// The message is too large, the producer is over, or there was no room in time.
+    /// Fails if the message is too large, the producer has failed permanently, or the wait times
+    /// out.
     pub(crate) async fn put(self: &Arc<Lane>, message: &Message<'_>) -> Result<Receipt, Error> {
         if let Some(receipt) = self.try_put(message)? {
             return Ok(receipt);
@@ -155,7 +159,7 @@ impl Lane {
         let put = tokio::time::timeout(self.timeout, self.put_when_there_is_room(message)).await;
         self.inner.lock().waiting -= 1;
         put.unwrap_or_else(|_| {
-            let doing = format!("room for a message of {}", self.who);
+            let doing = format!("waiting for send buffer capacity of {}", self.who);
             Err(Error::Timeout { doing, after: self.timeout })
         })
     }
@@ -174,10 +178,10 @@ impl Lane {
         }
     }
 
-    /// Adds messages one after the other, each as soon as there is room for it.
+    /// Enqueues messages in order, waiting for capacity in the flow-control window if necessary.
     ///
     /// # Errors
-    /// As [`put`](Self::put); those before the one that is refused are added.
+    /// Fails like [`put`](Self::put). The messages before the failing one stay enqueued.
     pub(crate) async fn put_all(
         self: &Arc<Lane>,
         mut messages: &[NewMessage],
@@ -208,7 +212,7 @@ impl Lane {
         self.with_queue(|queue, now| queue.put(message, now))
     }
 
-    /// Adds something to the queue, and wakes whoever has to know of it.
+    /// Runs `add` on the send queue, then wakes the session and the linger timer as needed.
     fn with_queue<T>(
         self: &Arc<Lane>,
         add: impl FnOnce(&mut Queue, &mut dyn FnMut() -> Instant) -> T,
@@ -227,7 +231,8 @@ impl Lane {
         added
     }
 
-    /// All batches that are not answered; what waits is sent without lingering.
+    /// Seals the open batch so that it is sent without lingering, and returns all unresolved
+    /// batches.
     pub(crate) fn flush(self: &Arc<Lane>) -> Vec<Arc<BatchState>> {
         let mut inner = self.inner.lock();
         let batches = inner.queue.flush();
@@ -237,7 +242,7 @@ impl Lane {
         batches
     }
 
-    /// The application needs it no more: it is closed once everything is answered.
+    /// Flushes the producer and closes it once all its messages are resolved.
     pub(crate) fn release(self: &Arc<Lane>) {
         let mut inner = self.inner.lock();
         inner.is_released = true;
@@ -248,7 +253,7 @@ impl Lane {
         outbox.into_iter().for_each(Waker::wake);
     }
 
-    /// Adds to `frame` what it has to send over `link`.
+    /// Adds the producer's pending requests and batches to a frame of the given session.
     pub(crate) fn collect(
         &self,
         over: &Link,
@@ -258,7 +263,8 @@ impl Lane {
     ) -> Collected {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
-        // `now` is when the frame was begun: it may be before the moment for which the lane was marked.
+        // `now` is the start of the frame, which may be earlier than the time at which this
+        // producer became ready.
         let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
         let mut collected = Collected::default();
         match &mut inner.session {
@@ -276,7 +282,7 @@ impl Lane {
                     frame.rest.close_producers.push(CloseProducer { producer: *number });
                 }
             }
-            // It has another link by now, and is marked there.
+            // The producer has moved to another session and is on that session's ready list.
             _ => return collected,
         }
         inner.marked = collected.has_more.then_some(Haste::Urgent);
@@ -298,12 +304,13 @@ impl Lane {
         self.step_at(now, |inner| inner.queue.acked(ack));
     }
 
-    /// Returns whether the producer's number on the link is free again.
+    /// Handles a refusal from the broker. Returns whether it detached the producer, which the
+    /// session must then remove.
     pub(crate) fn refused(self: &Arc<Lane>, refusal: PublishRefusal) -> bool {
         let mut is_over = false;
         self.step(|inner| {
             let ended = match &inner.session {
-                // The answer to an `OpenProducer`.
+                // The broker refused the `OpenProducer` request.
                 Session::Opening { .. } => {
                     let ms = refusal.retry_after_ms;
                     let kind = refusal.refusal();
@@ -327,19 +334,19 @@ impl Lane {
         is_over
     }
 
-    /// The broker let the producer go, as was asked.
+    /// Handles the broker's confirmation of a close request.
     pub(crate) fn closed(self: &Arc<Lane>) {
         self.inner.lock().session = Session::Closed;
         self.changed.notify_one();
     }
 
-    /// The session is over.
+    /// Handles the end of the session.
     pub(crate) fn detached(self: &Arc<Lane>, trouble: Trouble) {
         self.inner.lock().end(trouble);
         self.changed.notify_one();
     }
 
-    /// Changes something, then tells whoever waits for what came of it.
+    /// Modifies the state, then resolves receipts and wakes waiters after releasing the lock.
     fn step(self: &Arc<Lane>, change: impl FnOnce(&mut Inner)) {
         self.step_at(Instant::now(), change);
     }
@@ -359,14 +366,14 @@ impl Lane {
         outbox.into_iter().for_each(Waker::wake);
     }
 
-    /// Fails everything for good.
+    /// Fails all pending and future publishes with `error`.
     fn over(self: &Arc<Lane>, error: Error) {
         self.step(|inner| inner.queue.fail(error));
     }
 }
 
 impl Inner {
-    /// Ends the session, and says which number on which link it had.
+    /// Detaches the producer, and returns the session that it was in with its number there.
     fn leave(&mut self, trouble: Trouble) -> Option<(Arc<Link>, u32)> {
         let left = match &self.session {
             Session::Opening { link, number, .. } | Session::Attached { link, number, .. } => {

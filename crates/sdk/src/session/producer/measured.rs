@@ -1,4 +1,4 @@
-//! A producer's queue driven to and fro, for the bench `path`.
+//! Drives a producer's send queue without a network, for the `path` benchmark.
 
 use super::batch::{Budget, Resolution};
 use super::queue::{Limits, Queue};
@@ -9,7 +9,7 @@ use danube_wire::stream::ClientFrame;
 use futures::FutureExt;
 use std::time::{Duration, Instant};
 
-/// A queue, and the buffer that a connection would have.
+/// A send queue, with a buffer that stands in for the connection.
 #[derive(Debug)]
 pub(crate) struct Publishing {
     queue: Queue,
@@ -41,7 +41,7 @@ impl Publishing {
         for _ in 0..self.batch {
             let message = NewMessage::new(payload.clone());
             let put = self.queue.put(&message.on_wire(), Instant::now);
-            receipts.push(put.expect("not over").expect("the window is wide"));
+            receipts.push(put.expect("the producer is open").expect("the window has capacity"));
         }
         let mut frame = ClientFrame::default();
         self.queue.take(1, Instant::now(), &mut Budget::of_frame(), &mut frame.batches);

@@ -1,17 +1,22 @@
-//! What waits and what is under way of one producer on one topic partition: a state machine
-//! without IO or clock.
+//! The send queue of one producer on one partition: a state machine without I/O or a clock.
+//!
+//! ```text
+//!  put ─▶ [open batch] ─▶ [sealed, not sent] ─▶ [in flight] ─▶ resolved
+//!                               ▲                    │
+//!                               └────── resend ◀─────┘
+//! ```
+//!
+//! A batch gets its sequence numbers when it is first sent. A batch that the broker may have seen
+//! keeps its boundaries, and also its numbers unless the broker reports that nothing from there on
+//! is stored.
+//!
+//! Invariant: sent sequence numbers have no gaps, and each message is resolved exactly once.
 //!
 //! ```text
 //!  put ─▶ [open batch] ─▶ [sealed, not sent] ─▶ [under way] ─▶ answered
 //!                               ▲                    │
 //!                               └──── sent again ◀───┘
 //! ```
-//!
-//! A batch gets its sequence number when it is sent. One that the broker may have seen keeps its
-//! boundaries; its number too, unless the broker said that nothing from there on is stored.
-//!
-//! Law: the sequence numbers of what is sent follow one another without a gap, and a message is
-//! told what became of it exactly once.
 
 mod answers;
 
@@ -28,25 +33,25 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Small batches under way at a time. Beyond them what waits is gathered until one of them is
-/// answered, so that many small publishes become few large batches.
+/// Number of in-flight batches at which a partial batch is held back until a response arrives, so
+/// that many small publishes merge into a few large batches.
 const SMALL_BATCHES_UNDER_WAY_MAX: usize = 4;
-/// Bytes of the tag and the length before a message.
+/// Maximum size in bytes of the protobuf tag and length that precede a message.
 const DELIMITER_LEN_MAX: usize = 6;
-/// The least that is waited after a refusal that asks to send again.
+/// Minimum backoff before resending after a retryable refusal.
 const RESEND_PAUSE_MIN: Duration = Duration::from_millis(5);
 
-/// How batches are made.
+/// The batching limits and the publish timeout of a producer.
 #[derive(Debug, Clone)]
 pub(crate) struct Limits {
     pub(crate) batch_messages_max: u32,
     pub(crate) batch_bytes_max: usize,
     pub(crate) linger: Duration,
-    /// From the call that publishes to the answer.
+    /// Maximum time from the publish call to the broker's response.
     pub(crate) timeout: Duration,
 }
 
-/// What the broker lets a producer have under way.
+/// The flow-control window that the broker grants to a producer.
 #[derive(Debug, Clone, Copy)]
 struct Window {
     batches: usize,
@@ -54,68 +59,70 @@ struct Window {
     message_bytes_max: u64,
 }
 
-/// The batch that messages are added to.
+/// The batch that is currently being filled.
 #[derive(Debug)]
 struct Open {
     buffer: BytesMut,
     count: u32,
     state: Arc<BatchState>,
-    /// When its first message came.
+    /// Time at which the first message was added.
     since: Instant,
 }
 
-/// After a refusal: nothing until `until`, then one batch alone until it is answered, so that
-/// answers to what was sent before the refusal cannot be mistaken.
+/// Resend state after a refusal. Nothing is sent before `until`; then a single probe batch is sent
+/// and must be resolved first, so that responses to earlier sends cannot be mistaken for responses
+/// to the resend.
 #[derive(Debug, Clone)]
 struct Hold {
     until: Instant,
-    /// The sequences of that batch, once it is sent.
+    /// Sequence numbers of the probe batch, once it is sent.
     probe: Option<Range<u64>>,
 }
 
 impl Hold {
-    /// Whether an answer to `sequence` is one to the probe.
+    /// Returns whether `sequence` belongs to the probe batch.
     fn is_probe(&self, sequence: u64) -> bool {
         self.probe.as_ref().is_some_and(|probe| probe.contains(&sequence))
     }
 }
 
-/// What an answer asks of whoever drives the queue.
+/// The action that the send queue's owner must take after a response or a timeout.
 #[derive(Debug)]
 pub(super) enum Next {
-    /// Nothing but to go on.
+    /// No action is needed.
     Go,
-    /// The broker and this side disagree about what is stored: open the producer again.
+    /// Reopen the producer, to learn from the broker which messages are stored.
     Reopen(Trouble),
-    /// The producer is over.
+    /// The producer has failed permanently.
     Over(Error),
 }
 
-/// See the module documentation.
+/// Batches a partition's outgoing messages and tracks them until they are acknowledged.
 #[derive(Debug)]
 pub(super) struct Queue {
-    /// What this is, for errors.
+    /// Description of the producer, for error messages.
     who: String,
     limits: Limits,
     window: Window,
     place: Arc<Place>,
     schema: Option<(u64, u32)>,
     warning: Option<String>,
-    /// Made by its first message, so that a producer holds no memory while it is silent.
+    /// The batch being filled. It is allocated on the first message, so an idle producer holds no
+    /// buffer.
     open: Option<Open>,
-    /// Bytes of the last batch: the next one is likely to be as large.
+    /// Size in bytes of the previous batch, used to size the next buffer.
     last_len: usize,
     batches: VecDeque<Pending>,
-    /// How many of `batches`, from the front, are sent.
+    /// Number of batches at the front of `batches` that are in flight.
     under_way: usize,
     under_way_bytes: u64,
     next_sequence: u64,
-    /// Encoded bytes of all messages that are not answered.
+    /// Encoded size of all unresolved messages.
     bytes: u64,
-    /// The broker takes batches.
+    /// Whether the producer is open on a broker.
     is_attached: bool,
     hold: Option<Hold>,
-    /// Why the broker last asked to send again, as long as it has stored nothing since.
+    /// Reason for the last retryable refusal. Cleared by the next ack.
     refusal: Option<String>,
     over: Option<Error>,
     resolved: Resolutions,
@@ -146,55 +153,56 @@ impl Queue {
         }
     }
 
-    /// What was resolved since the last call; to be told without a lock on the queue.
+    /// Takes the outcomes recorded since the last call. Deliver them after releasing the queue's
+    /// lock.
     pub(super) fn resolutions(&mut self) -> Resolutions {
         std::mem::take(&mut self.resolved)
     }
 
-    /// What an answer to the oldest batch touches.
+    /// Returns the cache lines that an ack of the oldest batch will touch.
     pub(super) fn lines(&self) -> [Lines; 2] {
         [Lines::counts(&self.place), self.batches.front().map(Lines::of).unwrap_or_default()]
     }
 
-    /// What the broker wants a person to know.
+    /// Returns the broker's warning from the last attach, if any.
     pub(super) fn warning(&self) -> Option<&str> {
         self.warning.as_deref()
     }
 
-    /// Id and version of the schema that the broker named.
+    /// Returns the schema id and version that the broker assigned.
     pub(super) fn schema(&self) -> Option<(u64, u32)> {
         self.schema
     }
 
-    /// Whether a batch that is not full waits for more.
+    /// Returns whether a linger time is configured.
     pub(super) fn lingers(&self) -> bool {
         !self.limits.linger.is_zero()
     }
 
-    /// Whether it depends on the time what may be sent.
+    /// Returns whether [`may_send`](Self::may_send) depends on the current time.
     pub(super) fn waits_for_time(&self) -> bool {
         self.lingers() || self.hold.is_some()
     }
 
-    /// Whether nothing waits and nothing is under way.
+    /// Returns whether no message is queued or in flight.
     pub(super) fn is_empty(&self) -> bool {
         self.batches.is_empty() && self.open.is_none()
     }
 
-    /// Whether a batch is sent and not answered.
+    /// Returns whether any batch is in flight.
     pub(super) fn is_under_way(&self) -> bool {
         self.under_way > 0
     }
 
-    /// Whether a batch waits that no more goes into.
+    /// Returns whether a sealed batch is waiting to be sent.
     pub(super) fn has_sealed(&self) -> bool {
         self.under_way < self.batches.len()
     }
 
-    /// Adds `message`; `None` when there is no room for it now.
+    /// Adds `message` to the open batch. Returns `None` if the flow-control window is full.
     ///
     /// # Errors
-    /// The message is too large, or the producer is over.
+    /// Fails if the message is too large or the producer has failed permanently.
     pub(super) fn put(
         &mut self,
         message: &Message<'_>,
@@ -207,7 +215,7 @@ impl Queue {
         let len = message.encoded_len() as u64;
         if len > self.window.message_bytes_max {
             let reason = format!(
-                "a message of `{len}` bytes is larger than {}, the most that this broker takes; \
+                "a message of `{len}` bytes is larger than {}, the broker's size limit; \
                  split it, or publish a reference to it",
                 self.window.message_bytes_max
             );
@@ -233,7 +241,8 @@ impl Queue {
         Ok(Some(receipt))
     }
 
-    /// The states of all batches that are not answered; what waits is sent without lingering.
+    /// Seals the open batch so that it is sent without lingering, and returns the states of all
+    /// unresolved batches.
     pub(super) fn flush(&mut self) -> Vec<Arc<BatchState>> {
         self.seal();
         self.batches.iter().map(|batch| Arc::clone(&batch.state)).collect()
@@ -247,8 +256,8 @@ impl Queue {
         self.batches.push_back(Pending::new(state, messages, since + self.limits.timeout));
     }
 
-    /// Takes what may be sent now, as batches of `producer`, until `budget` is used up. Returns
-    /// whether there is more that only the budget kept back.
+    /// Appends the batches that may be sent now to `out`, until `budget` is used up. Returns
+    /// whether the budget held any back.
     pub(super) fn take(
         &mut self,
         producer: u32,
@@ -283,7 +292,7 @@ impl Queue {
         false
     }
 
-    /// Whether [`take`](Self::take) would find something.
+    /// Returns whether [`take`](Self::take) would yield a batch.
     pub(super) fn may_send(&self, now: Instant) -> bool {
         let held = self.hold.as_ref().is_some_and(|hold| hold.probe.is_some() || now < hold.until);
         if !self.is_attached || held {
@@ -303,8 +312,8 @@ impl Queue {
         lingered && self.under_way < SMALL_BATCHES_UNDER_WAY_MAX
     }
 
-    /// When after `now` something changes by itself: a linger or a hold ends, or time is up for a
-    /// message.
+    /// Returns the next time after `now` at which a linger, a resend backoff or a publish timeout
+    /// expires.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let oldest = self.batches.front().map(|batch| batch.deadline);
         let open = self.open.as_ref().map(|open| open.since + self.limits.timeout);
@@ -313,7 +322,8 @@ impl Queue {
         [oldest, open, linger, hold].into_iter().flatten().filter(|at| *at > now).min()
     }
 
-    /// The broker attached the producer: what it has not stored is sent again.
+    /// Handles a successful attach: applies the broker's window and prepares all unresolved batches
+    /// to be resent.
     pub(super) fn attached(&mut self, opened: &ProducerOpened, broker_url: &str) {
         self.window = Window {
             batches: (opened.window_batches as usize).max(1),
@@ -340,13 +350,13 @@ impl Queue {
         self.renumber(fresh, self.next_sequence);
     }
 
-    /// The stream is gone; everything waits for the next one.
+    /// Stops sending after the session is lost. Unresolved batches are kept for the next attach.
     pub(super) fn detached(&mut self) {
         self.is_attached = false;
         (self.under_way, self.under_way_bytes, self.hold) = (0, 0, None);
     }
 
-    /// Batches from `from` on, as far as they have numbers, get those from `sequence` on.
+    /// Renumbers the previously sent batches from index `from` on, consecutively from `sequence`.
     fn renumber(&mut self, from: usize, mut sequence: u64) {
         for batch in self.batches.range_mut(from..).take_while(|b| b.first_sequence > 0) {
             batch.first_sequence = sequence;
@@ -355,7 +365,7 @@ impl Queue {
     }
 
     fn remove(&mut self, at: usize) -> Pending {
-        let batch = self.batches.remove(at).expect("the caller knows that it is there");
+        let batch = self.batches.remove(at).expect("the batch index is in range");
         self.bytes -= batch.len();
         if self.hold.as_ref().is_some_and(|hold| hold.is_probe(batch.first_sequence)) {
             self.hold = None;
@@ -367,12 +377,12 @@ impl Queue {
         batch
     }
 
-    /// Gives up what was not answered in time.
+    /// Fails the messages whose publish timeout has expired.
     pub(super) fn expire(&mut self, now: Instant) -> Next {
-        // Whoever waited has to learn what to mend, not only that it took too long.
+        // Include the last refusal, so that the caller learns the cause of the timeout.
         let why = self.refusal.as_ref().map(|why| format!(" (last refused: {why})"));
         let why = why.unwrap_or_default();
-        let doing = format!("a message of {}, which may be stored or not{why}", self.who);
+        let doing = format!("publish by {} (the message may or may not be stored){why}", self.who);
         let error = Error::Timeout { doing, after: self.limits.timeout };
         if self.open.as_ref().is_some_and(|open| now >= open.since + self.limits.timeout) {
             self.seal();
@@ -395,7 +405,7 @@ impl Queue {
         }
     }
 
-    /// Nothing will be sent any more: everything fails, and so does what comes.
+    /// Fails all pending messages, and all future ones, with `error`.
     pub(super) fn fail(&mut self, error: Error) {
         self.seal();
         self.is_attached = false;

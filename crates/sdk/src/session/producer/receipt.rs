@@ -1,6 +1,4 @@
-//! Receipts: the promise of a message's id, one shared state for all messages of a batch.
-//!
-//! Law: a batch's state is told about each message once, and every receipt of it then answers.
+//! Receipts: futures for the ids of published messages. All receipts of a batch share one state.
 
 use crate::error::Error;
 use crate::message::{MessageId, Place};
@@ -13,26 +11,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// What became of messages that follow one another.
+/// The result of publishing a run of consecutive messages.
 #[derive(Debug, Clone)]
 pub(super) enum Outcome {
-    /// They are stored, the first of them at this offset.
+    /// The messages are stored, starting at this offset.
     Stored(Arc<Place>, u64),
-    /// They are not, or nobody knows.
+    /// The publish failed. After a timeout the messages may still have been stored.
     Failed(Box<Error>),
 }
 
-/// What is known of the messages of one batch.
+/// The publish results of one batch, shared by its receipts.
 #[derive(Debug, Default)]
 pub(crate) struct BatchState(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Nearly always there is one outcome for the whole batch.
+    /// The first outcome, stored inline because it usually covers the whole batch.
     first: Option<(Range<u32>, Outcome)>,
     others: Vec<(Range<u32>, Outcome)>,
     known: u32,
-    /// How many messages there are, once the batch is full.
+    /// Number of messages in the batch, once it is sealed.
     count: Option<u32>,
     wakers: SmallVec<[Waker; 1]>,
 }
@@ -53,7 +51,7 @@ impl Known {
         })
     }
 
-    /// Keeps the waker in the place that `slot` names, or in a new one.
+    /// Registers `waker` unless it is already at index `slot`, and updates `slot`.
     fn wait(&mut self, slot: &mut usize, waker: &Waker) {
         match self.wakers.get_mut(*slot) {
             Some(own) if own.will_wake(waker) => {}
@@ -66,12 +64,12 @@ impl Known {
 }
 
 impl BatchState {
-    /// No more messages will come.
+    /// Records the final number of messages in the batch.
     pub(super) fn sealed(&self, count: u32) {
         self.0.lock().count = Some(count);
     }
 
-    /// Tells what became of messages of which nothing was known.
+    /// Records the outcome of previously unresolved messages and wakes the waiting tasks.
     pub(super) fn tell(&self, messages: Range<u32>, outcome: Outcome) {
         let mut known = self.0.lock();
         known.known += messages.end - messages.start;
@@ -84,10 +82,10 @@ impl BatchState {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Waits until all messages are known.
+    /// Waits until every message of the batch is resolved.
     ///
     /// # Errors
-    /// Why one of them failed.
+    /// Returns the error of a message that failed.
     pub(crate) async fn all(&self) -> Result<(), Error> {
         let mut slot = usize::MAX;
         std::future::poll_fn(|context| {
@@ -106,8 +104,8 @@ impl BatchState {
     }
 }
 
-/// The promise of a message's id: await it to know that the message is as durable as its topic
-/// promises. Dropping it changes nothing for the message.
+/// A future for the id of a published message. It resolves once the message is stored with the
+/// topic's configured durability. Dropping it does not cancel the publish.
 ///
 /// ```no_run
 /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -120,7 +118,7 @@ impl BatchState {
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "a message that is refused is only seen by awaiting its receipt, or by `flush`"]
+#[must_use = "publish errors are reported only by awaiting the receipt or calling `flush`"]
 pub struct Receipt {
     batch: Arc<BatchState>,
     index: u32,
@@ -133,8 +131,8 @@ impl Receipt {
     }
 }
 
-/// The promise of the ids of messages that were published together: await it to know that all of them
-/// are as durable as their topic promises. Dropping it changes nothing for them.
+/// A future for the ids of messages that were enqueued together. It resolves once all are stored
+/// with the topic's configured durability. Dropping it does not cancel the publishes.
 ///
 /// ```no_run
 /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -147,18 +145,18 @@ impl Receipt {
 /// # }
 /// ```
 #[derive(Debug, Default)]
-#[must_use = "a message that is refused is only seen by awaiting its receipt, or by `flush`"]
+#[must_use = "publish errors are reported only by awaiting the receipts or calling `flush`"]
 pub struct Receipts {
-    /// Messages that follow one another in a batch, those of which nothing is known yet.
+    /// The unresolved messages, as runs of consecutive indexes within a batch.
     runs: VecDeque<(Arc<BatchState>, Range<u32>)>,
-    /// Of those that are stored.
+    /// Ids of the messages that are already stored.
     ids: Vec<MessageId>,
     count: usize,
     slot: usize,
 }
 
 impl Receipts {
-    /// Adds the receipt of one more message.
+    /// Appends the receipt of one message.
     pub(super) fn push(&mut self, receipt: Receipt) {
         let Receipt { batch, index, slot } = receipt;
         (self.count, self.slot) = (self.count + 1, slot);
@@ -168,7 +166,7 @@ impl Receipts {
         }
     }
 
-    /// How many messages it is of.
+    /// Returns the number of messages.
     ///
     /// ```no_run
     /// # fn example(receipts: danube_sdk::Receipts) {
@@ -179,7 +177,7 @@ impl Receipts {
         self.count
     }
 
-    /// Whether it is of none.
+    /// Returns whether there are no messages.
     ///
     /// ```no_run
     /// # fn example(receipts: danube_sdk::Receipts) {
@@ -192,7 +190,7 @@ impl Receipts {
 }
 
 impl Future for Receipts {
-    /// The ids, in the order of the messages; or why the first of those that failed did.
+    /// The ids in message order, or the error of the first message that failed.
     type Output = Result<Vec<MessageId>, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {

@@ -1,10 +1,8 @@
-//! The life of a producer's attachment to a broker, wherever its topic is.
+//! The background task of a partition producer.
 //!
-//! Two loops share a task: one keeps the producer attached, the other looks after what time does to
-//! the queue.
-//!
-//! Law: while nobody can be reached the pauses grow, and what waits fails no later than its own time
-//! limit.
+//! One loop keeps the producer attached to the broker that serves its topic, and retries with
+//! exponential backoff. The other runs the send queue's timers, so that messages time out even
+//! while no broker is reachable.
 
 use super::{Lane, Session};
 use crate::error::{Error, Trouble};
@@ -16,8 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 impl Lane {
-    /// Keeps the producer attached until it is closed or over. `opened` learns how the first
-    /// attach went.
+    /// Keeps the producer attached until it is closed or fails permanently. `opened` receives the
+    /// result of the first attach.
     pub(crate) async fn run(
         self: Arc<Lane>,
         cluster: Arc<Cluster>,
@@ -43,12 +41,13 @@ impl Lane {
                 Err(trouble) => trouble,
                 Ok(()) => {
                     if let Some(opened) = opened.take() {
-                        // Whoever opened may have gone away meanwhile.
+                        // The open call may have been cancelled.
                         let _ = opened.send(Ok(()));
                     }
                     let began = Instant::now();
                     let Some(trouble) = self.session_ends().await else { return };
-                    // A session that ends soon, again and again, is a failure too.
+                    // Reset the backoff only after a long-lived attachment. Short ones count as
+                    // consecutive failures.
                     if began.elapsed() > cluster.options.pause_max {
                         failures = 0;
                     }
@@ -64,14 +63,14 @@ impl Lane {
                 (why, after) = (trouble.why().clone(), None);
             }
             let Some(pause) = after else {
-                tracing::warn!(error = %why, "{} is over", self.who);
+                tracing::warn!(error = %why, "{} failed permanently", self.who);
                 self.over(why.clone());
                 if let Some(opened) = opened.take() {
                     let _ = opened.send(Err(why));
                 }
                 return;
             };
-            tracing::warn!(error = %why, ?pause, "{} is attached again", self.who);
+            tracing::warn!(error = %why, ?pause, "{} is not attached; retrying", self.who);
             if self.is_done() {
                 return;
             }
@@ -79,7 +78,7 @@ impl Lane {
         }
     }
 
-    /// Whether it was let go and has nothing to send any more.
+    /// Returns whether the producer was released and has nothing left to send.
     fn is_done(&self) -> bool {
         let inner = self.inner.lock();
         inner.is_released && inner.queue.is_empty()
@@ -116,7 +115,7 @@ impl Lane {
         }
     }
 
-    /// The broker is silent about this producer, so a late answer must not find it.
+    /// Removes the producer from its session after a timeout, so that late responses are ignored.
     fn leave_link(self: &Arc<Lane>, trouble: &Trouble) {
         let left = self.inner.lock().leave(trouble.clone());
         if let Some((link, number)) = left {
@@ -136,7 +135,7 @@ impl Lane {
         }
     }
 
-    /// Waits until the session ends; `None` when the producer is closed.
+    /// Waits until the producer is detached and returns the cause, or `None` if it was closed.
     async fn session_ends(&self) -> Option<Trouble> {
         loop {
             let changed = self.changed.notified();
@@ -149,7 +148,7 @@ impl Lane {
         }
     }
 
-    /// Looks after lingering, holds and time limits; never ends.
+    /// Runs the timers for lingering, resend backoff and publish timeouts. Never returns.
     async fn keep_time(self: &Arc<Lane>) {
         loop {
             let now = Instant::now();
@@ -164,8 +163,8 @@ impl Lane {
                 link.leave(number, self.timeout);
                 self.changed.notify_one();
             }
-            // What comes from now on has until then at the least, so nobody need wake this loop
-            // for it.
+            // A message enqueued from now on cannot time out earlier than this, so enqueueing need
+            // not wake the loop.
             let next = next.unwrap_or(now + self.timeout);
             tokio::select! {
                 () = tokio::time::sleep_until(next.into()) => {}

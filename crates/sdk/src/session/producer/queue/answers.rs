@@ -1,7 +1,7 @@
-//! What the broker's answers do to the queue: acks, refusals, and sending again.
+//! Applies the broker's acks and refusals to the send queue.
 //!
-//! Law: after a refusal one batch goes alone until it is answered, so an answer to what was sent
-//! before cannot be taken for one to what was sent after.
+//! Invariant: after a refusal only one batch is in flight until it is resolved, so a response to an
+//! earlier send cannot be mistaken for a response to the resend.
 
 use super::{Hold, Next, Queue, RESEND_PAUSE_MIN};
 use crate::error::{Error, Trouble};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 impl Queue {
-    /// Messages are stored.
+    /// Resolves the acknowledged messages with their offsets.
     pub(in crate::session::producer) fn acked(&mut self, ack: &PublishAck) {
         let place = Arc::clone(&self.place);
         self.refusal = None;
@@ -23,7 +23,8 @@ impl Queue {
         });
     }
 
-    /// Messages are not stored.
+    /// Handles a publish refusal by failing the messages, scheduling a resend, or asking to reopen
+    /// or fail the producer.
     pub(in crate::session::producer) fn refused(
         &mut self,
         refusal: PublishRefusal,
@@ -54,8 +55,9 @@ impl Queue {
         }
     }
 
-    /// Numbers are missing before these. After a hold that is the echo of what was refused
-    /// before; else only opening again can tell what the broker has.
+    /// Handles a sequence gap reported by the broker. During a resend backoff it is a consequence
+    /// of the earlier refusal and is ignored. Otherwise the queue resends from its oldest batch, or
+    /// reopens the producer if that cannot close the gap.
     fn out_of_order(&mut self, refusal: PublishRefusal, until: Instant) -> Next {
         let first = self.batches.front().map_or(0, |batch| batch.first_sequence);
         match &self.hold {
@@ -70,10 +72,11 @@ impl Queue {
         }
     }
 
-    /// Nothing from `sequence` on is stored; all of it is to be sent again.
+    /// Schedules all messages from `sequence` on, which the broker has not stored, to be resent at
+    /// `until`.
     fn rewind(&mut self, sequence: u64, until: Instant) -> Next {
         match &mut self.hold {
-            // An answer to what was sent before the refusal that began the hold.
+            // This responds to a batch that was sent before the refusal that started the backoff.
             Some(hold) if hold.probe.is_some() && !hold.is_probe(sequence) => return Next::Go,
             Some(hold) if hold.probe.is_none() => {
                 hold.until = hold.until.max(until);
@@ -99,15 +102,15 @@ impl Queue {
         Next::Go
     }
 
-    /// A number that was used for what is given up cannot be used for anything else while answers
-    /// to it may come.
+    /// Returns the failure that reopens the producer after a timed-out batch left a sequence gap.
+    /// Its numbers cannot be reused while responses to them may still arrive.
     pub(super) fn gave_up(&self) -> Trouble {
-        let doing = format!("sending messages of {} again", self.who);
+        let doing = format!("resending messages of {}", self.who);
         let why = Error::Timeout { doing, after: self.limits.timeout };
         Trouble::Passing { why, after: Duration::ZERO }
     }
 
-    /// Tells the messages under way of these sequences what became of them.
+    /// Resolves the in-flight messages with the `count` sequence numbers from `first` on.
     fn resolve(&mut self, first: u64, count: u32, outcome: impl Fn(u64) -> Outcome) {
         let end = first + u64::from(count);
         let mut at = 0;

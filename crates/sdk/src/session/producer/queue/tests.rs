@@ -1,4 +1,5 @@
-//! The queue against a model of a broker that refuses, forgets to answer, and dies.
+//! Tests the send queue against a model broker that refuses batches, loses responses and
+//! disconnects.
 
 use super::*;
 use crate::session::producer::batch::Resolution;
@@ -54,12 +55,12 @@ fn tell(queue: &mut Queue) {
     queue.resolutions().into_iter().for_each(Resolution::tell);
 }
 
-/// What a broker may do with the next batch.
+/// How the model broker handles the next batch.
 #[derive(Debug, Clone, Copy)]
 enum Mood {
     Store,
     Retry,
-    /// One of its messages is wrong.
+    /// Rejects one message of the batch as invalid.
     Wrong(u32),
 }
 
@@ -68,11 +69,11 @@ enum Step {
     Put(u32),
     Send,
     Handle(Mood),
-    /// The client gets this many answers.
+    /// Delivers this many responses to the client.
     Answer(usize),
-    /// Time passes.
+    /// Advances the clock by this many milliseconds.
     Wait(u64),
-    /// The stream breaks; answers that are under way are lost. The producer is attached again.
+    /// Breaks the stream, which loses the responses in transit, and reattaches the producer.
     Break,
 }
 
@@ -82,12 +83,12 @@ enum Answer {
     Refusal(PublishRefusal),
 }
 
-/// A broker as the contract has it.
+/// A model broker that follows the protocol's sequencing and deduplication rules.
 #[derive(Debug, Default)]
 struct Broker {
     log: Vec<u32>,
     last_sequence: u64,
-    /// What was said to each batch that was taken, by its first sequence.
+    /// The responses to each accepted batch, by first sequence number, for replaying to duplicates.
     said: BTreeMap<u64, Vec<(u64, u32, Option<u64>)>>,
     wire: VecDeque<Batch>,
     answers: VecDeque<Answer>,
@@ -216,7 +217,7 @@ impl World {
         self.queue.attached(&opened(self.broker.last_sequence), "");
     }
 
-    /// From here on everything goes well.
+    /// Runs without further faults until the queue is empty.
     fn heal(&mut self) {
         for _ in 0..1_000 {
             if self.queue.is_empty() {
@@ -270,10 +271,10 @@ proptest! {
         prop_assert_eq!(world.broker.log, expected);
     }
 
-    /// With time limits that run out: what is said to be stored is, at its offset; nothing is
+    /// Even with timeouts, every acknowledged message is at its reported offset, and nothing is
     /// stored twice or out of order.
     #[test]
-    fn what_is_given_up_is_stored_once_or_not_at_all(steps in steps(0..20_000)) {
+    fn timed_out_messages_are_stored_at_most_once(steps in steps(0..20_000)) {
         let mut world = World::new();
         steps.into_iter().for_each(|step| world.step(step));
         world.heal();
