@@ -151,7 +151,7 @@ impl Error {
     /// ```
     /// # fn example(error: danube_sdk::Error) {
     /// if error.is_retryable() {
-    ///     eprintln!("later, perhaps: {error}");
+    ///     eprintln!("will retry: {error}");
     /// }
     /// # }
     /// ```

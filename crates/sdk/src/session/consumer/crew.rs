@@ -158,7 +158,7 @@ impl Crew {
 
     /// Returns whether enough credit has been freed to send it to the broker: a quarter of the
     /// prefetch limit, or one task for a worker.
-    pub(crate) fn is_worth_telling(&self, room: Room) -> bool {
+    pub(super) fn is_worth_telling(&self, room: Room) -> bool {
         let Credit { messages, bytes, .. } = self.spec.credit;
         let enough = if self.spec.leases.is_some() { 1 } else { messages.div_ceil(4) };
         room.messages >= enough || room.bytes >= bytes / 4
@@ -172,7 +172,7 @@ impl Crew {
 
     /// Adds deliveries to the prefetch buffer, and wakes the supervisor task if their leases need
     /// extending before its next run.
-    pub(crate) fn receive(&self, chunk: Chunk) {
+    pub(super) fn receive(&self, chunk: Chunk) {
         let extend_at = chunk.extend_at();
         let state = self.state.lock();
         let (is_closing, is_sooner) =

@@ -47,7 +47,7 @@ impl Message {
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
-    /// println!("from {}", message.attribute("source").unwrap_or("nobody"));
+    /// println!("from {}", message.attribute("source").unwrap_or("unknown"));
     /// # }
     /// ```
     pub fn attribute(&self, name: &str) -> Option<&str> {
@@ -105,7 +105,7 @@ impl Message {
     /// ```no_run
     /// # fn example(message: danube_sdk::Message) {
     /// if message.attempt() > 1 {
-    ///     println!("once more");
+    ///     println!("redelivered");
     /// }
     /// # }
     /// ```

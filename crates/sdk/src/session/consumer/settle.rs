@@ -146,9 +146,9 @@ impl Ticket {
 /// ```no_run
 /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
 /// let message = consumer.next().await?;
-/// drop(consumer.ack(&message)); // Sent, and nobody waits.
+/// drop(consumer.ack(&message)); // Sent in the background.
 /// let message = consumer.next().await?;
-/// consumer.ack(&message).await?; // The broker has it.
+/// consumer.ack(&message).await?; // Recorded by the broker.
 /// # Ok(())
 /// # }
 /// ```

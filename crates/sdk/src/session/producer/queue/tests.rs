@@ -353,7 +353,7 @@ fn a_refusal_within_a_batch_sends_the_rest_of_it_again() {
     tell(&mut queue);
     assert!(queue.is_empty());
     for (receipt, offset) in receipts.into_iter().zip(7..) {
-        assert_eq!(receipt.now_or_never().expect("told").expect("stored").offset(), offset);
+        assert_eq!(receipt.now_or_never().expect("resolved").expect("stored").offset(), offset);
     }
 }
 
@@ -374,6 +374,6 @@ fn who_waited_in_vain_is_told_why_it_was_refused() {
     assert!(matches!(queue.refused(refusal, now), Next::Go));
     queue.expire(now + TIMEOUT);
     tell(&mut queue);
-    let error = receipt.now_or_never().expect("told").expect_err("is not stored");
+    let error = receipt.now_or_never().expect("resolved").expect_err("is not stored");
     assert!(error.to_string().contains("last refused: the disk is full"), "{error}");
 }
