@@ -1,4 +1,4 @@
-//! Any bytes as frame; see `danube_store::fuzzing::frame`.
+//! Fuzzes the decoder of journal frames.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| danube_store::fuzzing::frame(bytes));

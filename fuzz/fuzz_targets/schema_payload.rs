@@ -1,4 +1,4 @@
-//! Any bytes as a payload; see `danube_schema::fuzzing::payload`.
+//! Fuzzes payload validation against a schema.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| danube_schema::fuzzing::payload(bytes));

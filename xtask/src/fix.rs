@@ -1,27 +1,33 @@
-//! `cargo xtask fix`: what a machine can mend it mends, in the tree.
-//!
-//! Law: only mechanical changes: layout, suggestions that clippy calls safe, and the texts that
-//! `expect-test` compares with. Read the diff before you commit it.
+//! `cargo xtask fix`: applies clippy's safe suggestions, formats, and updates test snapshots.
 
-use crate::ground::Ground;
+use crate::workspace::{Workspace, cargo_run_variables};
 use anyhow::Result;
 use xshell::cmd;
 
-/// Formats, applies clippy's safe suggestions, rewrites expected texts.
-///
-/// # Errors
-/// When a command fails; what earlier ones mended stays.
-pub fn run(ground: &Ground) -> Result<()> {
-    let shell = ground.shell()?;
-    // Clippy first: what it rewrites may want another layout.
-    cmd!(shell, "cargo clippy --fix --allow-dirty --allow-staged --workspace --all-targets")
+pub fn run(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    let cargo = || {
+        cargo_run_variables()
+            .iter()
+            .fold(cmd!(shell, "cargo"), |cargo, name| cargo.env_remove(name))
+    };
+    // Clippy runs first, because its changes may need formatting.
+    cargo()
+        .args([
+            "clippy",
+            "--fix",
+            "--allow-dirty",
+            "--allow-staged",
+            "--workspace",
+            "--all-targets",
+        ])
         .run()?;
     cmd!(shell, "cargo fmt --all").run()?;
-    for satellite in ground.satellites() {
-        let manifest = satellite.join("Cargo.toml");
+    for interop in workspace.interop_workspaces() {
+        let manifest = interop.join("Cargo.toml");
         cmd!(shell, "cargo fmt --all --manifest-path {manifest}").run()?;
     }
-    cmd!(shell, "cargo test --workspace --no-fail-fast").env("UPDATE_EXPECT", "1").run()?;
-    eprintln!("fixed what a machine can fix; read `git diff` before you commit it");
+    cargo().args(["test", "--workspace", "--no-fail-fast"]).env("UPDATE_EXPECT", "1").run()?;
+    eprintln!("automatic fixes applied; review `git diff` before you commit");
     Ok(())
 }

@@ -1,23 +1,22 @@
-//! The house's own tools: `cargo xtask verify` proves the tree, `cargo xtask fix` mends it.
+//! Development tasks: `cargo xtask verify`, `soak` and `fix`. See `docs/testing.md`.
 //!
-//! A step of `verify` is a file in [`step`], a rule of the house is a file in [`house`], and each
-//! of the two folders holds one closed list. What this crate leaves to others: everything that
-//! ships. It depends on no crate of the product, so that it can judge all of them.
-//!
-//! Law: `verify` changes nothing in the tree; what a reviewer saw stays as it was.
+//! This crate depends on no other crate of the workspace, so it builds even when they do not.
 
+mod checks;
 mod fix;
-mod ground;
-mod house;
 mod report;
+mod runner;
 mod step;
-mod verify;
+mod terminal;
+mod tour;
+mod workspace;
 
+use anyhow::Result;
 use clap::{Parser, Subcommand};
-use ground::Ground;
 use std::process::ExitCode;
+use workspace::Workspace;
 
-/// The house's own tools.
+/// Development tasks for Danube.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 struct Arguments {
@@ -27,19 +26,28 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Prove everything that can be proved here; changes nothing in the tree.
-    Verify(verify::Options),
-    /// Mend what a machine can mend: format, clippy's safe suggestions, expected texts.
+    /// Run all checks and tests, as CI does. Changes nothing in the checkout.
+    Verify(runner::Options),
+    /// Run the long randomised tests and the fuzzers with a new seed.
+    Soak(runner::Options),
+    /// Apply clippy's safe suggestions, format the code and update test snapshots.
     Fix,
+    /// Run one job of `verify` or `soak` in a child process.
+    #[command(hide = true)]
+    Job(runner::JobOptions),
+}
+
+fn run(task: Task) -> Result<()> {
+    match task {
+        Task::Verify(options) => runner::run(&Workspace::find()?, &step::VERIFY, &options),
+        Task::Soak(options) => runner::run(&Workspace::find()?, &step::SOAK, &options),
+        Task::Fix => fix::run(&Workspace::find()?),
+        Task::Job(options) => runner::run_job(&[&step::VERIFY, &step::SOAK], &options),
+    }
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let done = Ground::find().and_then(|ground| match arguments.task {
-        Task::Verify(options) => verify::run(&ground, &options),
-        Task::Fix => fix::run(&ground),
-    });
-    match done {
+    match run(Arguments::parse().task) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");

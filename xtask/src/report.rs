@@ -1,73 +1,76 @@
-//! What a run of steps says: one line when a step starts, one when it ends, a summary at the end.
-//!
-//! Law: whoever reads only the last lines knows what failed and how to repeat it.
+//! Records the outcome and duration of each step and formats the final summary.
 
 use std::time::Duration;
 
-/// How one step ended.
-#[derive(Debug)]
-pub enum Ending {
-    /// It held.
-    Passed(Duration),
-    /// It did not; the sentence says why.
-    Failed(Duration, String),
-    /// An earlier failure stopped the run before it.
-    NotRun,
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Passed,
+    /// The step failed with this error message.
+    Failed(String),
+    /// The step did not run, or ran only in part, for this reason.
+    Skipped(String),
 }
 
-/// The steps of a run, in order, with their endings.
+#[derive(Debug)]
+struct Row {
+    step: &'static str,
+    /// The step's name, with a suffix if the row is for the step's setup.
+    label: String,
+    outcome: Outcome,
+    elapsed: Duration,
+}
+
+/// The outcomes of one run of `verify` or `soak`, in order of completion.
 #[derive(Debug, Default)]
 pub struct Report {
-    steps: Vec<(&'static str, Ending)>,
+    rows: Vec<Row>,
 }
 
 impl Report {
-    /// Announces a step; goes to stderr, so that it stands between what the commands print.
-    pub fn start(&self, name: &str, about: &str) {
-        eprintln!("\n== {name}: {about}");
-    }
-
-    /// Notes how `name` ended and says so.
-    pub fn end(&mut self, name: &'static str, ending: Ending) {
-        match &ending {
-            Ending::Passed(took) => eprintln!("== {name}: ok, {}", seconds(*took)),
-            Ending::Failed(took, why) => {
-                eprintln!("== {name}: FAILED after {}: {why}", seconds(*took));
+    /// Prints an outcome and records it for the summary.
+    pub fn add(&mut self, step: &'static str, label: String, outcome: Outcome, elapsed: Duration) {
+        match &outcome {
+            Outcome::Passed => eprintln!("== {label}: ok, {}", seconds(elapsed)),
+            Outcome::Failed(error) => {
+                eprintln!("== {label}: FAILED after {}: {error}", seconds(elapsed));
             }
-            Ending::NotRun => {}
+            Outcome::Skipped(reason) => eprintln!("== {label}: skipped: {reason}"),
         }
-        self.steps.push((name, ending));
+        self.rows.push(Row { step, label, outcome, elapsed });
     }
 
-    /// Whether a step failed.
-    pub fn failed(&self) -> bool {
-        self.steps.iter().any(|(_, ending)| matches!(ending, Ending::Failed(..)))
+    pub fn has_failure(&self) -> bool {
+        self.rows.iter().any(|row| matches!(row.outcome, Outcome::Failed(_)))
     }
 
-    /// The last words: a line per step, and for each failed one the command that repeats it.
-    pub fn summary(&self) -> String {
-        let mut text = String::from("\n== summary\n");
-        for (name, ending) in &self.steps {
-            let line = match ending {
-                Ending::Passed(took) => format!("   ok       {name:<16} {}", seconds(*took)),
-                Ending::Failed(took, _) => format!("   FAILED   {name:<16} {}", seconds(*took)),
-                Ending::NotRun => format!("   not run  {name}"),
+    /// Checks whether the named step or its setup failed or was skipped.
+    pub fn did_not_pass(&self, step: &str) -> bool {
+        self.rows.iter().any(|row| row.step == step && row.outcome != Outcome::Passed)
+    }
+
+    /// Formats one line per step, followed by each error and how to repeat the failed step.
+    /// `command` is the command line to which a step's name is appended.
+    pub fn summary(&self, command: &str, total: Duration) -> String {
+        let mut text = format!("\n== summary: {} in total\n", seconds(total));
+        for Row { label, outcome, elapsed, .. } in &self.rows {
+            let (status, detail) = match outcome {
+                Outcome::Passed => ("ok", seconds(*elapsed)),
+                Outcome::Failed(_) => ("FAILED", seconds(*elapsed)),
+                Outcome::Skipped(reason) => ("skipped", reason.clone()),
             };
-            text.push_str(line.trim_end());
-            text.push('\n');
+            text.push_str(&format!("   {status:<8} {label:<22} {detail}\n"));
         }
-        for (name, ending) in &self.steps {
-            if let Ending::Failed(_, why) = ending {
-                text.push_str(&format!("\n{name}: {why}\n"));
-                text.push_str(&format!("repeat it with: cargo xtask verify {name}\n"));
+        for Row { step, label, outcome, .. } in &self.rows {
+            if let Outcome::Failed(error) = outcome {
+                text.push_str(&format!("\n{label}: {error}\nrepeat it with: {command} {step}\n"));
             }
         }
         text
     }
 }
 
-fn seconds(took: Duration) -> String {
-    format!("{:.1} s", took.as_secs_f64())
+fn seconds(elapsed: Duration) -> String {
+    format!("{:.1} s", elapsed.as_secs_f64())
 }
 
 #[cfg(test)]
@@ -77,14 +80,15 @@ mod tests {
     #[test]
     fn the_summary_says_what_failed_and_how_to_repeat_it() {
         let mut report = Report::default();
-        report.end("fmt", Ending::Passed(Duration::from_millis(1200)));
-        assert!(!report.failed());
-        report.end("clippy", Ending::Failed(Duration::from_secs(3), "exit code 1".into()));
-        report.end("test", Ending::NotRun);
-        assert!(report.failed());
-        let text = report.summary();
+        let elapsed = Duration::from_millis(1200);
+        report.add("fmt", "fmt".into(), Outcome::Passed, elapsed);
+        assert!(!report.has_failure());
+        report.add("clippy", "clippy".into(), Outcome::Failed("exit code 1".into()), elapsed);
+        report.add("test", "test".into(), Outcome::Skipped("no binary".into()), elapsed);
+        assert!(report.has_failure());
+        let text = report.summary("cargo xtask verify", elapsed);
         assert!(text.contains("ok       fmt"), "{text}");
-        assert!(text.contains("not run  test"), "{text}");
+        assert!(text.contains("skipped  test") && text.contains("no binary"), "{text}");
         assert!(text.contains("clippy: exit code 1"), "{text}");
         assert!(text.ends_with("repeat it with: cargo xtask verify clippy\n"), "{text}");
     }

@@ -1,14 +1,13 @@
-//! Steps `clippy` and `fence`: no lint fires, and the fence around the pure crates truly bites.
+//! Steps `clippy` and `fence`.
 //!
-//! Clippy takes the nearest `clippy.toml` above a package. The root's has the rules for all, and
-//! `crates/core/clippy.toml` the strict ones. A path that is mistyped there forbids nothing and
-//! nobody would notice, so `fence` makes a probe that does each forbidden thing once and counts.
+//! `crates/core/clippy.toml` forbids clocks, randomness, threads and I/O. A mistyped path there
+//! would silently forbid nothing, so `fence` lints a probe crate that uses each forbidden API.
 
-use crate::ground::Ground;
+use crate::workspace::Workspace;
 use anyhow::{Result, bail};
 use xshell::cmd;
 
-/// What the pure crates must not say, each as a line of the probe.
+/// APIs that the deterministic crates must not use, each with a statement that uses it.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("std::time::Instant::now", "let _ = std::time::Instant::now();"),
     ("std::time::SystemTime::now", "let _ = std::time::SystemTime::now();"),
@@ -34,17 +33,17 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("std::process::exit", "let _ = || std::process::exit(1);"),
 ];
 
-/// Clippy over everything, tests included, warnings refused.
-pub fn run(ground: &Ground) -> Result<()> {
-    let shell = ground.shell()?;
+/// Runs clippy on all targets of the workspace and treats warnings as errors.
+pub fn run(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
     cmd!(shell, "cargo clippy --locked --workspace --all-targets -- -D warnings").run()?;
     Ok(())
 }
 
-/// Runs clippy with the fence of `crates/core` over a probe that climbs it at every place.
-pub fn fence(ground: &Ground) -> Result<()> {
-    let shell = ground.shell()?;
-    let probe = ground.target.join("fence-probe");
+/// Checks that the clippy configuration of `crates/core` rejects every forbidden API.
+pub fn fence(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    let probe = workspace.target.join("fence-probe");
     shell.remove_path(&probe)?;
     shell.create_dir(probe.join("src"))?;
     shell.write_file(
@@ -52,29 +51,29 @@ pub fn fence(ground: &Ground) -> Result<()> {
         "[package]\nname = \"fence-probe\"\nversion = \"0.0.0\"\nedition = \"2024\"\n[workspace]\n",
     )?;
     let body: String = FORBIDDEN.iter().map(|(_, line)| format!("    {line}\n")).collect();
-    shell.write_file(probe.join("src/lib.rs"), format!("pub fn climb() {{\n{body}}}\n"))?;
+    shell.write_file(probe.join("src/lib.rs"), format!("pub fn probe() {{\n{body}}}\n"))?;
     shell.change_dir(&probe);
-    let seen = cmd!(shell, "cargo clippy --offline --message-format short")
-        .env("CLIPPY_CONF_DIR", ground.root.join("crates/core"))
+    let output = cmd!(shell, "cargo clippy --offline --message-format short")
+        .env("CLIPPY_CONF_DIR", workspace.root.join("crates/core"))
         .env("CARGO_TARGET_DIR", probe.join("target"))
         .env("CARGO_TERM_COLOR", "never")
         .ignore_status()
         .read_stderr()?;
-    let open: Vec<&str> = FORBIDDEN
+    let unreported: Vec<&str> = FORBIDDEN
         .iter()
         .map(|(path, _)| *path)
         .filter(|path| {
-            !seen
+            !output
                 .lines()
                 .any(|line| line.contains("disallowed") && line.contains(&format!("`{path}`")))
         })
         .collect();
-    if !open.is_empty() {
+    if !unreported.is_empty() {
         bail!(
-            "crates/core/clippy.toml does not keep out {}; clippy said:\n{seen}",
-            open.join(", ")
+            "crates/core/clippy.toml does not forbid {}; clippy's output was:\n{output}",
+            unreported.join(", ")
         );
     }
-    eprintln!("{} ways around the fence tried, none open", FORBIDDEN.len());
+    eprintln!("clippy rejected all {} forbidden APIs", FORBIDDEN.len());
     Ok(())
 }

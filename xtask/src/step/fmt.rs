@@ -1,16 +1,15 @@
-//! Step `fmt`: every Rust file is laid out by rustfmt, the satellites' too.
+//! Step `fmt`: checks the formatting of the main workspace and of those under `interop/`.
 
-use crate::ground::Ground;
+use crate::workspace::Workspace;
 use anyhow::{Context, Result};
 use xshell::cmd;
 
-/// Checks the layout; `cargo xtask fix` mends it.
-pub fn run(ground: &Ground) -> Result<()> {
-    let shell = ground.shell()?;
-    let advice = "some files are not laid out by rustfmt; `cargo xtask fix` mends it";
+pub fn run(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    let advice = "some files are not formatted; run `cargo xtask fix`";
     cmd!(shell, "cargo fmt --all --check").run().context(advice)?;
-    for satellite in ground.satellites() {
-        let manifest = satellite.join("Cargo.toml");
+    for interop in workspace.interop_workspaces() {
+        let manifest = interop.join("Cargo.toml");
         cmd!(shell, "cargo fmt --all --check --manifest-path {manifest}").run().context(advice)?;
     }
     Ok(())

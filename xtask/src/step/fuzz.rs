@@ -1,46 +1,69 @@
-//! Step `fuzz`: every fuzz target runs for a few seconds from its corpus.
+//! Step `fuzz`: builds the libFuzzer targets in `fuzz/` with the stable toolchain and runs them.
 //!
-//! That needs cargo-fuzz and a nightly toolchain, which nobody must have: the ordinary tests run the
-//! same targets over the corpus and changed copies of it. Where the tools are not there, the step
-//! says so. What a run finds worth keeping stays under the build folder; the corpus is only read.
+//! Only sanitizers need a nightly compiler, and this workspace forbids unsafe code. New inputs and
+//! crashes are saved under the target directory; the corpus in the checkout is only read.
 
-use crate::ground::Ground;
+use crate::runner::{seed, skip};
+use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use xshell::cmd;
 
-/// Seconds for each target.
-const SECONDS: u32 = 5;
+/// Compiler flags that add libFuzzer's coverage instrumentation and keep debug assertions on.
+const RUSTFLAGS: [&str; 8] = [
+    "--cfg=fuzzing",
+    "-Cpasses=sancov-module",
+    "-Cllvm-args=-sanitizer-coverage-level=4",
+    "-Cllvm-args=-sanitizer-coverage-inline-8bit-counters",
+    "-Cllvm-args=-sanitizer-coverage-pc-table",
+    "-Cllvm-args=-sanitizer-coverage-trace-compares",
+    "-Cdebug-assertions",
+    "-Coverflow-checks",
+];
 
-/// Runs the targets of `fuzz/`.
-pub fn run(ground: &Ground) -> Result<()> {
-    let shell = ground.shell()?;
-    if cmd!(shell, "cargo +nightly fuzz --version").quiet().ignore_stderr().read().is_err() {
-        eprintln!("no cargo-fuzz with a nightly toolchain here; fuzz/README.md says how to get it");
-        return Ok(());
+pub fn short(workspace: &Workspace) -> Result<()> {
+    run(workspace, 5)
+}
+
+pub fn long(workspace: &Workspace) -> Result<()> {
+    run(workspace, 60)
+}
+
+fn run(workspace: &Workspace, seconds_per_target: u32) -> Result<()> {
+    let shell = workspace.shell()?;
+    let compiler = shell.var("CXX").unwrap_or_else(|_| "c++".to_owned());
+    if cmd!(shell, "{compiler} --version").quiet().ignore_stdout().run().is_err() {
+        return skip("building libFuzzer requires a C++ compiler");
     }
-    shell.set_var("CARGO_TARGET_DIR", ground.target.join("fuzz"));
-    shell.change_dir(ground.root.join("fuzz"));
-    let names = shell.read_dir("fuzz_targets")?;
-    let targets = names.iter().filter_map(|path| path.file_stem()?.to_str());
-    let found = ground.target.join("fuzz-found");
-    let seconds = SECONDS.to_string();
-    let mut count = 0;
-    for target in targets {
-        let own = found.join(target);
-        shell.create_dir(&own)?;
-        let artifacts = format!("-artifact_prefix={}/", found.display());
-        let limit = format!("-max_total_time={seconds}");
-        // New inputs go to the first folder; the others are only read.
-        cmd!(
-            shell,
-            "cargo +nightly fuzz run {target} {own} corpus/{target} -- {limit} {artifacts} -verbosity=0 -print_final_stats=1"
-        )
+    shell.change_dir(workspace.root.join("fuzz"));
+    let build_dir = workspace.target.join("fuzz");
+    // With an explicit `--target`, build scripts and proc macros are not instrumented.
+    let host = cmd!(shell, "rustc --print host-tuple").quiet().read()?;
+    cmd!(shell, "cargo build --release --locked --bins --target {host} --target-dir {build_dir}")
+        .env("RUSTFLAGS", RUSTFLAGS.join(" "))
         .run()
-        .with_context(|| format!("target `{target}` failed; the input is in {}", found.display()))?;
-        count += 1;
-    }
-    if count == 0 {
+        .context(
+            "failed to build the fuzz targets; if fuzz/Cargo.lock is out of date, run \
+             `cargo update --workspace` in fuzz/",
+        )?;
+
+    let sources = shell.read_dir("fuzz_targets")?;
+    let targets: Vec<&str> = sources.iter().filter_map(|path| path.file_stem()?.to_str()).collect();
+    if targets.is_empty() {
         bail!("fuzz/fuzz_targets has no target");
+    }
+    let findings = workspace.target.join("fuzz-found");
+    for target in targets {
+        let fuzzer = build_dir.join(&host).join("release").join(target);
+        // libFuzzer writes new inputs to the first directory and only reads the second.
+        let new_inputs = shell.create_dir(findings.join(target))?;
+        cmd!(shell, "{fuzzer} {new_inputs} corpus/{target} -verbosity=0 -print_final_stats=1")
+            .arg(format!("-seed={}", seed()?))
+            .arg(format!("-max_total_time={seconds_per_target}"))
+            .arg(format!("-artifact_prefix={}/{target}-", findings.display()))
+            .run()
+            .with_context(|| {
+                format!("fuzz target `{target}` failed; the input is in {}", findings.display())
+            })?;
     }
     Ok(())
 }

@@ -1,73 +1,109 @@
-//! The steps of `cargo xtask verify`, one per file under one closed list.
-//!
-//! A step says in one line what it proves, and proves it by running what a person would run.
-//! Cheap steps come first. A new step is a file here and a line in [`STEPS`].
+//! The steps of `cargo xtask verify` and `cargo xtask soak`.
 
 mod book;
-mod clients;
+mod build;
 mod clippy;
 mod fmt;
 mod fuzz;
+mod interop;
 mod newcomer;
-mod observability;
 mod package;
-mod python_tasks;
-mod ruff;
-mod test;
-pub mod tour;
+mod soak;
+mod tools;
 
-use crate::ground::Ground;
-use anyhow::Result;
+use crate::runner::Phase::{Build, Check, Test};
+use crate::runner::Resource::{CleanClone, DebugBuild};
+use crate::runner::{Step, Suite};
 
-/// One step: a name to ask for it by, what it proves, and how.
-pub struct Step {
-    /// As in `cargo xtask verify NAME`.
-    pub name: &'static str,
-    /// What holds when it passes.
-    pub about: &'static str,
-    /// Fails with a sentence that says what does not hold.
-    pub run: fn(&Ground) -> Result<()>,
-}
+const BINARY: &[&str] = &["binary"];
 
-/// All steps, in the order they run.
-pub const STEPS: &[Step] = &[
-    Step { name: "house", about: "the rules of the house itself", run: crate::house::run },
-    Step { name: "fmt", about: "every Rust file is laid out by rustfmt", run: fmt::run },
-    Step { name: "clippy", about: "no lint fires, fences included", run: clippy::run },
-    Step { name: "fence", about: "each line of the pure crates' fence bites", run: clippy::fence },
-    Step { name: "ruff", about: "no lint fires in new Python files", run: ruff::run },
-    Step { name: "test", about: "unit, property and process tests", run: test::run },
-    Step { name: "binary", about: "the danube binary builds", run: clients::binary },
-    Step { name: "rust-client", about: "the published Rust client works", run: clients::rust },
-    Step {
-        name: "python-client",
-        about: "the published Python client works",
-        run: clients::python,
-    },
-    Step {
-        name: "python-tasks",
-        about: "our Python package builds, is typed and works",
-        run: python_tasks::run,
-    },
-    Step { name: "mcp-client", about: "the official MCP client works", run: clients::mcp },
-    Step {
-        name: "observability",
-        about: "a real Prometheus, the alerts and the dashboard work",
-        run: observability::run,
-    },
-    Step { name: "storage", about: "a real S3 server keeps a log", run: clients::storage },
-    Step { name: "browser", about: "the console works in a browser", run: clients::browser },
-    Step {
-        name: "deploy",
-        about: "chart and image are as their tools want them",
-        run: clients::deploy,
-    },
-    Step { name: "fuzz", about: "no fuzz target finds anything in seconds", run: fuzz::run },
-    Step { name: "book", about: "every command in docs/ does what its page says", run: book::run },
-    Step { name: "newcomer", about: "README's tour works in a clean clone", run: newcomer::run },
-    Step {
-        name: "package",
-        about: "the Debian package installs, runs and goes; the binary runs on Debian 12",
-        run: package::run,
-    },
-];
+/// The steps of `cargo xtask verify`. The longest tests come first, so that the short ones fill
+/// the remaining time.
+pub const VERIFY: Suite = Suite {
+    name: "verify",
+    seed: Some(2_654_435_761),
+    // Most of the tests wait for timeouts and child processes, so three fit on two cores.
+    jobs: 3,
+    steps: &[
+        Step::new(Check, "house", "repository checks", crate::checks::run),
+        Step::new(Check, "fmt", "Rust formatting", fmt::run),
+        Step::new(Build, "clippy", "Rust lints", clippy::run).uses(DebugBuild),
+        Step::new(Check, "fence", "clippy rejects clocks and I/O in the core", clippy::fence),
+        Step::new(Check, "ruff", "Python lints", interop::ruff),
+        Step::new(Build, "binary", "debug build with all tests", build::debug).uses(DebugBuild),
+        Step::new(Build, "doc-test", "examples in doc comments", build::doc_tests)
+            .needs(BINARY)
+            .uses(DebugBuild),
+        Step::new(Build, "previous-release", "build for the upgrade test", build::previous_release)
+            .needs(BINARY)
+            .uses(DebugBuild),
+        Step::new(Build, "release", "release build in a clean clone", newcomer::build_release)
+            .uses(CleanClone),
+        Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
+            .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
+        Step::new(Test, "test", "unit, property and process tests", build::tests).needs(&[
+            "binary",
+            "doc-test",
+            "previous-release",
+        ]),
+        Step::new(
+            Test,
+            "storage",
+            "remote storage on real S3 and Valkey servers",
+            interop::storage,
+        )
+        .setup(interop::setup_storage)
+        .needs(BINARY),
+        Step::new(Test, "book", "the commands in docs/", book::run)
+            .setup(interop::setup_python_client)
+            .needs(BINARY),
+        Step::new(Test, "browser", "the console in Chromium", interop::browser)
+            .setup(interop::setup_browser)
+            .needs(BINARY),
+        Step::new(Test, "python-client", "the upstream Python client", interop::python_client)
+            .setup(interop::setup_python_client)
+            .needs(BINARY),
+        Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
+            .setup(interop::setup_rust_client)
+            .needs(BINARY),
+        Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
+            .setup(interop::setup_python_tasks)
+            .needs(BINARY),
+        Step::new(Test, "deploy", "Helm chart, Dockerfile and systemd unit", interop::deploy)
+            .setup(interop::setup_deploy)
+            .needs(BINARY),
+        Step::new(Test, "mcp-client", "the official MCP clients", interop::mcp_client)
+            .setup(interop::setup_mcp_client)
+            .needs(BINARY),
+        Step::new(Test, "observability", "alerts and dashboard on Prometheus", interop::prometheus)
+            .setup(interop::setup_prometheus)
+            .needs(BINARY),
+        Step::new(Test, "newcomer", "the README's tour in a clean clone", newcomer::run)
+            .needs(&["release"])
+            .uses(CleanClone),
+        Step::new(Test, "package", "the release binary and the Debian package", package::run)
+            .setup(package::setup)
+            .needs(&["release"])
+            .uses(CleanClone),
+    ],
+};
+
+/// The steps of `cargo xtask soak`. They run one at a time, because several use every core.
+pub const SOAK: Suite = Suite {
+    name: "soak",
+    seed: None,
+    jobs: 1,
+    steps: &[
+        Step::new(Build, "binary", "debug build with all tests", build::debug).uses(DebugBuild),
+        Step::new(Test, "cluster", "random faults in a cluster", soak::cluster).needs(BINARY),
+        Step::new(Test, "crashes", "killed brokers and lost disks", soak::crashes).needs(BINARY),
+        Step::new(Test, "storage", "random S3, Valkey and broker failures", soak::storage)
+            .setup(interop::setup_storage)
+            .needs(BINARY),
+        Step::new(Test, "properties", "property tests with new seeds", soak::properties)
+            .needs(BINARY),
+        Step::new(Test, "power-loss", "the log on a simulated failing disk", soak::power_loss),
+        Step::new(Test, "engine", "simulation of the subscription engine", soak::engine),
+        Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long),
+    ],
+};

@@ -1,0 +1,70 @@
+//! The repository checks (`cargo xtask verify house`), one per file.
+//!
+//! A check inspects a [`Repository`] and returns a [`Finding`] for each violation. To add one,
+//! write a module with a test that shows it failing, and list it in [`CHECKS`].
+
+mod architecture;
+mod cycles;
+mod dependencies;
+mod docs;
+mod interop;
+mod licences;
+mod manifests;
+mod module_docs;
+mod profiles;
+mod readme;
+mod repository;
+mod unfinished;
+
+use crate::workspace::Workspace;
+use anyhow::{Result, bail};
+use repository::Repository;
+
+/// One violation of a repository check.
+#[derive(Debug, PartialEq, Eq)]
+struct Finding {
+    /// A path with an optional line number, or a package name.
+    location: String,
+    problem: String,
+    remedy: &'static str,
+}
+
+impl Finding {
+    fn new(location: impl Into<String>, problem: impl Into<String>, remedy: &'static str) -> Self {
+        Finding { location: location.into(), problem: problem.into(), remedy }
+    }
+}
+
+type Check = fn(&Repository) -> Vec<Finding>;
+
+const CHECKS: &[(&str, Check)] = &[
+    ("dependencies between crates", dependencies::check),
+    ("no import cycles between modules", cycles::check),
+    ("interop tests use only published crates", interop::check),
+    ("manifests inherit the workspace lints", manifests::check),
+    ("the dist profile optimises every crate", profiles::check),
+    ("every Rust file has a module comment", module_docs::check),
+    ("no to-do markers, stubs or disabled tests", unfinished::check),
+    ("every page is in the docs index", docs::check),
+    ("ARCHITECTURE.md matches the source tree", architecture::check),
+    ("README has the run and test commands", readme::check),
+    ("licences and banned crates", licences::check),
+];
+
+/// Runs every repository check and prints each violation with its remedy.
+pub fn run(workspace: &Workspace) -> Result<()> {
+    let repo = Repository::read(workspace)?;
+    let mut violations = 0;
+    for (name, check) in CHECKS {
+        let findings = check(&repo);
+        eprintln!("   {} {name}", if findings.is_empty() { "ok    " } else { "FAILED" });
+        for finding in &findings {
+            eprintln!("     {}: {}; {}", finding.location, finding.problem, finding.remedy);
+        }
+        violations += findings.len();
+    }
+    if violations > 0 {
+        bail!("the repository checks found {violations} violation(s), listed above");
+    }
+    Ok(())
+}

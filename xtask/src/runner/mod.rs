@@ -1,0 +1,246 @@
+//! Schedules the steps of `verify` and `soak`, several at a time, and reports their outcomes.
+
+mod job;
+mod suite;
+
+pub use job::{JobOptions, SEED_VARIABLES, run_job, seed};
+pub use suite::{Phase, Resource, Step, Suite, skip};
+
+use crate::report::{Outcome, Report};
+use crate::workspace::Workspace;
+use anyhow::{Context, Result, bail};
+use job::{Job, Launcher};
+use std::hash::{BuildHasher, RandomState};
+use std::num::NonZeroUsize;
+use std::sync::mpsc::sync_channel;
+use std::time::{Duration, Instant};
+use xshell::cmd;
+
+/// How often to list the running steps while their output goes to log files.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Steps to run, together with the builds that they need. Default: all.
+    #[arg(value_name = "STEP")]
+    steps: Vec<String>,
+    /// List the steps and exit.
+    #[arg(long)]
+    list: bool,
+    /// Keep starting steps after one has failed.
+    #[arg(long)]
+    keep_going: bool,
+    /// Number of steps to run at the same time. With 1, output is shown as it is produced.
+    #[arg(long, short)]
+    jobs: Option<NonZeroUsize>,
+    /// Seed for the randomised tests. Default: fixed in `verify`, random in `soak`.
+    #[arg(long, env = "DANUBE_TEST_SEED")]
+    seed: Option<u32>,
+}
+
+/// Runs the selected steps and prints a summary. Fails if a step fails or changes the checkout.
+pub fn run(workspace: &Workspace, suite: &Suite, options: &Options) -> Result<()> {
+    if options.list {
+        for step in suite.steps {
+            println!("{:<17} {}", step.name, step.about);
+        }
+        return Ok(());
+    }
+    let jobs = plan(&suite.select(&options.steps)?);
+    let default_limit = if options.steps.len() == 1 { 1 } else { suite.jobs };
+    let limit = options.jobs.map_or(default_limit, NonZeroUsize::get);
+    let seed = options.seed.or(suite.seed).unwrap_or_else(random_seed);
+    let launcher = Launcher {
+        workspace,
+        suite,
+        program: std::env::current_exe().context("failed to locate the xtask executable")?,
+        logs: workspace.shell()?.create_dir(workspace.target.join("logs").join(suite.name))?,
+        seed,
+        captures_output: limit > 1,
+    };
+    eprintln!("== {} with seed {seed}", suite.name);
+    if launcher.captures_output {
+        eprintln!("== output is shown when a step ends; live logs: {}", launcher.logs.display());
+    }
+
+    let before = git_status(workspace)?;
+    let started = Instant::now();
+    let report = run_jobs(&launcher, jobs, limit, options);
+    let mut command = format!("cargo xtask {}", suite.name);
+    if suite.seed != Some(seed) {
+        command.push_str(&format!(" --seed {seed}"));
+    }
+    eprint!("{}", report.summary(&command, started.elapsed()));
+    let after = git_status(workspace)?;
+    if before != after {
+        bail!(
+            "the checkout changed during the run; `git status` before:\n{before}\nafter:\n{after}"
+        );
+    }
+    if report.has_failure() {
+        bail!("{} failed", suite.name);
+    }
+    Ok(())
+}
+
+/// Draws a seed. It is never 0, which libFuzzer would replace with a seed of its own.
+fn random_seed() -> u32 {
+    (RandomState::new().hash_one(()) as u32).max(1)
+}
+
+/// Returns the jobs for the given steps and their setups, ordered by phase.
+fn plan(steps: &[&'static Step]) -> Vec<Job> {
+    let mut jobs = Vec::new();
+    for &step in steps {
+        jobs.extend(step.setup.map(|_| Job { step, is_setup: true }));
+        jobs.push(Job { step, is_setup: false });
+    }
+    jobs.sort_by_key(|job| job.phase());
+    jobs
+}
+
+/// Returns the index of the first pending job that may start next to the running jobs.
+fn next_job(pending: &[Job], running: &[Job], limit: usize) -> Option<usize> {
+    let phase = running.first().or(pending.first())?.phase();
+    let is_free = |resource| running.iter().all(|job| job.resource() != Some(resource));
+    pending.iter().position(|job| {
+        running.len() < limit && job.phase() == phase && job.resource().is_none_or(is_free)
+    })
+}
+
+fn skip_reason(job: Job, report: &Report, options: &Options) -> Option<String> {
+    let step = job.step;
+    if let Some(reason) = step.opt_in
+        && !options.steps.iter().any(|name| name == step.name)
+    {
+        return Some(reason.to_owned());
+    }
+    if report.has_failure() && !options.keep_going {
+        return Some("an earlier step failed".to_owned());
+    }
+    if report.did_not_pass(step.name) {
+        return Some("its setup did not pass".to_owned());
+    }
+    let missing = step.needs.iter().find(|name| report.did_not_pass(name))?;
+    Some(format!("it needs `{missing}`, which did not pass"))
+}
+
+fn run_jobs(
+    launcher: &Launcher<'_>,
+    mut pending: Vec<Job>,
+    limit: usize,
+    options: &Options,
+) -> Report {
+    let mut report = Report::default();
+    let mut running: Vec<Job> = Vec::new();
+    let (sender, finished) = sync_channel(pending.len());
+    std::thread::scope(|scope| {
+        while !pending.is_empty() || !running.is_empty() {
+            if let Some(index) = next_job(&pending, &running, limit) {
+                let job = pending.remove(index);
+                if let Some(reason) = skip_reason(job, &report, options) {
+                    let outcome = Outcome::Skipped(reason);
+                    report.add(job.step.name, job.label(), outcome, Duration::ZERO);
+                    continue;
+                }
+                let about = if job.is_setup { "install the step's tools" } else { job.step.about };
+                eprintln!("== {}: started: {about}", job.label());
+                running.push(job);
+                let sender = sender.clone();
+                scope.spawn(move || {
+                    let started = Instant::now();
+                    let outcome = launcher.run(job);
+                    let outcome =
+                        outcome.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")));
+                    let _ = sender.send((job, outcome, started.elapsed()));
+                });
+            } else if let Ok((job, outcome, elapsed)) = finished.recv_timeout(PROGRESS_INTERVAL) {
+                running.retain(|other| other.label() != job.label());
+                if launcher.captures_output {
+                    let log = std::fs::read(launcher.log_path(job)).unwrap_or_default();
+                    eprint!("\n== {}: output\n{}", job.label(), String::from_utf8_lossy(&log));
+                }
+                report.add(job.step.name, job.label(), outcome, elapsed);
+            } else if launcher.captures_output {
+                let labels: Vec<String> = running.iter().map(|job| job.label()).collect();
+                eprintln!("== still running: {}", labels.join(", "));
+            }
+        }
+    });
+    report
+}
+
+fn git_status(workspace: &Workspace) -> Result<String> {
+    let shell = workspace.shell()?;
+    Ok(cmd!(shell, "git status --porcelain --untracked-files=all").quiet().read()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::step::{SOAK, VERIFY};
+
+    fn jobs(names: &[&str]) -> Vec<Job> {
+        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        plan(&VERIFY.select(&names).expect("the steps exist"))
+    }
+
+    fn labels(names: &[&str]) -> Vec<String> {
+        jobs(names).into_iter().map(Job::label).collect()
+    }
+
+    #[test]
+    fn steps_run_in_list_order_after_their_builds_and_setups() {
+        assert_eq!(labels(&["clippy", "house"]), ["house", "clippy"]);
+        assert_eq!(labels(&["browser", "house"]), ["house", "binary", "browser-setup", "browser"]);
+    }
+
+    #[test]
+    fn an_unknown_step_is_rejected_with_the_list() {
+        let error = VERIFY.select(&["tset".to_string()]).err().expect("no such step").to_string();
+        assert!(error.contains("`tset`") && error.contains("house, fmt, clippy"), "{error}");
+    }
+
+    #[test]
+    fn every_step_is_scheduled_after_the_steps_that_it_needs() {
+        for steps in [VERIFY.steps, SOAK.steps] {
+            for (index, step) in steps.iter().enumerate() {
+                for name in step.needs {
+                    let needed = steps[..index].iter().find(|other| other.name == *name);
+                    let needed = needed.expect("a needed step is listed earlier");
+                    let is_serial = needed.resource.is_some() && needed.resource == step.resource;
+                    assert!(needed.phase < step.phase || is_serial, "{}", step.name);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn jobs_overlap_only_within_a_phase_and_on_different_resources() {
+        let [clippy, binary, release, newcomer] = jobs(&["clippy", "binary", "newcomer"])[..]
+        else {
+            panic!("expected four jobs")
+        };
+        assert_eq!(next_job(&[binary, release, newcomer], &[clippy], 3), Some(1));
+        assert_eq!(next_job(&[binary, release, newcomer], &[clippy], 1), None);
+        assert_eq!(next_job(&[newcomer], &[binary], 3), None);
+        assert_eq!(next_job(&[newcomer], &[], 3), Some(0));
+    }
+
+    #[test]
+    fn a_failure_skips_its_dependants_or_all_later_steps() {
+        let [_release, fuzz, newcomer] = jobs(&["fuzz", "newcomer"])[..] else {
+            panic!("expected three jobs")
+        };
+        let mut options =
+            Options { steps: Vec::new(), list: false, keep_going: true, jobs: None, seed: None };
+        let mut report = Report::default();
+        assert!(skip_reason(fuzz, &report, &options).is_some(), "fuzz is opt-in");
+        options.steps.push("fuzz".to_owned());
+        report.add("release", "release".into(), Outcome::Failed(String::new()), Duration::ZERO);
+        assert!(skip_reason(newcomer, &report, &options).is_some());
+        assert_eq!(skip_reason(fuzz, &report, &options), None);
+        options.keep_going = false;
+        assert!(skip_reason(fuzz, &report, &options).is_some());
+    }
+}

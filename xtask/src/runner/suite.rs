@@ -1,0 +1,111 @@
+//! Describes the steps of `verify` and `soak`, and selects the ones to run.
+
+use crate::workspace::Workspace;
+use anyhow::{Result, bail};
+
+pub type StepFn = fn(&Workspace) -> Result<()>;
+
+/// The steps of one xtask subcommand.
+pub struct Suite {
+    pub name: &'static str,
+    /// The default seed for randomised tests. `None` draws a new seed for each run.
+    pub seed: Option<u32>,
+    /// The default number of steps that run at the same time.
+    pub jobs: usize,
+    /// The steps in the order in which they start within a phase.
+    pub steps: &'static [Step],
+}
+
+/// A stage of a run. Each phase finishes before the next one starts, because tests with timeouts
+/// become flaky while a compiler saturates the CPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    Check,
+    Build,
+    Test,
+}
+
+/// A shared resource. Steps that use the same one run one at a time, in list order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resource {
+    /// Cargo's lock on `target/debug`.
+    DebugBuild,
+    /// The clean clone of the repository and its release build.
+    CleanClone,
+    /// The system's package manager and the Python virtual environments.
+    Installer,
+}
+
+/// A named check, build or test run.
+pub struct Step {
+    pub name: &'static str,
+    pub about: &'static str,
+    pub phase: Phase,
+    pub run: StepFn,
+    /// Installs or compiles the step's tools during the build phase.
+    pub setup: Option<StepFn>,
+    /// Steps that must pass first. Each is in an earlier phase, or uses the same resource and is
+    /// listed earlier.
+    pub needs: &'static [&'static str],
+    pub resource: Option<Resource>,
+    /// If set, the step runs only when named, and is otherwise skipped with this reason.
+    pub opt_in: Option<&'static str>,
+}
+
+impl Step {
+    pub const fn new(phase: Phase, name: &'static str, about: &'static str, run: StepFn) -> Step {
+        Step { name, about, phase, run, setup: None, needs: &[], resource: None, opt_in: None }
+    }
+
+    pub const fn setup(self, setup: StepFn) -> Step {
+        Step { setup: Some(setup), ..self }
+    }
+
+    pub const fn needs(self, needs: &'static [&'static str]) -> Step {
+        Step { needs, ..self }
+    }
+
+    pub const fn uses(self, resource: Resource) -> Step {
+        Step { resource: Some(resource), ..self }
+    }
+
+    pub const fn opt_in(self, reason: &'static str) -> Step {
+        Step { opt_in: Some(reason), ..self }
+    }
+}
+
+impl Suite {
+    /// Returns the named steps and the steps that they need, in list order. No names selects all.
+    pub fn select(&self, names: &[String]) -> Result<Vec<&'static Step>> {
+        let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
+        let mut selected: Vec<&str> = names.iter().map(String::as_str).collect();
+        if let Some(unknown) = selected.iter().find(|name| !all.contains(name)) {
+            bail!("there is no step `{unknown}`; the steps are {}", all.join(", "));
+        }
+        // A step is listed after the steps that it needs, so one backward pass is enough.
+        for step in self.steps.iter().rev() {
+            if names.is_empty() || selected.contains(&step.name) {
+                selected.push(step.name);
+                selected.extend(step.needs);
+            }
+        }
+        Ok(self.steps.iter().filter(|step| selected.contains(&step.name)).collect())
+    }
+}
+
+/// The error with which a step reports that it could not run on this machine.
+#[derive(Debug)]
+pub struct Skipped(pub &'static str);
+
+impl std::fmt::Display for Skipped {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(self.0)
+    }
+}
+
+impl std::error::Error for Skipped {}
+
+/// Ends a step as skipped. The summary shows the reason, and the run does not fail.
+pub fn skip(reason: &'static str) -> Result<()> {
+    Err(Skipped(reason).into())
+}

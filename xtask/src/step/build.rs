@@ -1,0 +1,53 @@
+//! Builds the workspace in the debug profile and runs its Rust tests.
+//!
+//! Every command selects the whole workspace. With another selection, Cargo would unify features
+//! differently and compile most dependencies a second time.
+
+use crate::workspace::Workspace;
+use anyhow::{Result, bail};
+use std::path::PathBuf;
+use xshell::{Shell, cmd};
+
+/// Returns the path of the `danube` binary that the `binary` step builds.
+pub fn debug_binary(workspace: &Workspace) -> PathBuf {
+    workspace.target.join("debug/danube")
+}
+
+/// Builds the `danube` binary, the examples and all tests.
+pub fn debug(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    cmd!(shell, "cargo test --locked --workspace --no-run").run()?;
+    let binary = debug_binary(workspace);
+    if !binary.is_file() {
+        bail!("the build succeeded, but `{}` does not exist", binary.display());
+    }
+    Ok(())
+}
+
+/// Runs the doc tests. They belong to the build phase, because compiling them is most of the work.
+pub fn doc_tests(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    Ok(cmd!(shell, "cargo test --locked --workspace --doc").run()?)
+}
+
+/// Builds the previous Danube release for the rolling upgrade test, unless it is cached.
+pub fn previous_release(workspace: &Workspace) -> Result<()> {
+    matching_tests(&workspace.shell()?, "previous_release_builds")
+}
+
+/// Runs all unit and integration tests of the workspace.
+pub fn tests(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    Ok(cmd!(shell, "cargo test --locked --workspace --tests").run()?)
+}
+
+/// Runs the tests under `tests/it` whose names contain `filter`. Fails if there are none, so that
+/// renaming a test cannot silently disable a step.
+pub fn matching_tests(shell: &Shell, filter: &str) -> Result<()> {
+    let cargo_test =
+        || cmd!(shell, "cargo test --quiet --locked --workspace --test it -- {filter}");
+    if !cargo_test().arg("--list").read()?.lines().any(|line| line.ends_with(": test")) {
+        bail!("no integration test matches `{filter}`; update the filter in xtask/src/step");
+    }
+    Ok(cargo_test().run()?)
+}

@@ -1,0 +1,184 @@
+//! Steps that test the debug binary with external programs: the upstream clients, a browser,
+//! Prometheus, S3 and Valkey servers, and deployment tools. Also the steps for the Python code.
+//!
+//! The tests are under `interop/` and `python/`, and find the binary through `DANUBE_BIN`. Each
+//! `setup_` function installs the tools of a step ahead of the test phase.
+
+use super::{build, tools};
+use crate::workspace::Workspace;
+use anyhow::Result;
+use std::path::{Path, PathBuf};
+use xshell::{Shell, cmd};
+
+/// Rounds of the storage failure test in `verify`: the fewest that include each kind of round.
+const STORAGE_ROUNDS: u32 = 16;
+
+/// Returns a shell in the given directory of the checkout, with `DANUBE_BIN` set.
+fn test_shell(workspace: &Workspace, dir: &str) -> Result<Shell> {
+    let shell = workspace.shell()?;
+    shell.change_dir(dir);
+    shell.set_var("DANUBE_BIN", build::debug_binary(workspace));
+    Ok(shell)
+}
+
+fn unittest(shell: &Shell, python: &Path) -> Result<()> {
+    Ok(cmd!(shell, "{python} -m unittest discover -v").run()?)
+}
+
+/// Sets the length of the randomised tests, unless the user has set `DANUBE_TEST_ROUNDS`.
+pub fn set_default_rounds(shell: &Shell, rounds: u32) {
+    if shell.var_os("DANUBE_TEST_ROUNDS").is_none() {
+        shell.set_var("DANUBE_TEST_ROUNDS", rounds.to_string());
+    }
+}
+
+/// Lints the Python files that `ruff.toml` selects.
+pub fn ruff(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    let python = tools::virtualenv(workspace, "ruff", "xtask/ruff")?;
+    Ok(cmd!(shell, "{python} -m ruff check --no-cache").run()?)
+}
+
+fn rust_client_shell(workspace: &Workspace) -> Result<Shell> {
+    let shell = test_shell(workspace, "interop/rust")?;
+    // The client has other dependency versions and features, and its own lock on this directory.
+    shell.set_var("CARGO_TARGET_DIR", workspace.target.join("interop-rust"));
+    Ok(shell)
+}
+
+pub fn setup_rust_client(workspace: &Workspace) -> Result<()> {
+    let shell = rust_client_shell(workspace)?;
+    Ok(cmd!(shell, "cargo test --locked --no-run").run()?)
+}
+
+pub fn rust_client(workspace: &Workspace) -> Result<()> {
+    let shell = rust_client_shell(workspace)?;
+    Ok(cmd!(shell, "cargo test --locked").run()?)
+}
+
+pub fn setup_python_client(workspace: &Workspace) -> Result<()> {
+    tools::client_python(workspace).map(drop)
+}
+
+pub fn python_client(workspace: &Workspace) -> Result<()> {
+    unittest(&test_shell(workspace, "interop/python")?, &tools::client_python(workspace)?)
+}
+
+fn tasks_python(workspace: &Workspace) -> Result<PathBuf> {
+    tools::virtualenv(workspace, "python-tasks", "python")
+}
+
+/// Builds the `danube-tasks` wheel and installs it, so that the tests use the packaged code.
+pub fn setup_python_tasks(workspace: &Workspace) -> Result<()> {
+    let (shell, python) = (test_shell(workspace, "python")?, tasks_python(workspace)?);
+    let dist = workspace.target.join("python-tasks/dist");
+    shell.remove_path(&dist)?;
+    cmd!(shell, "{python} -m build --no-isolation --outdir {dist}").run()?;
+    cmd!(shell, "{python} -m pip install --quiet --find-links {dist} danube-tasks")
+        .args(["--no-index", "--no-deps", "--force-reinstall", "--disable-pip-version-check"])
+        .run()?;
+    Ok(())
+}
+
+/// Type-checks the source of the `danube-tasks` package and runs its tests and examples.
+pub fn python_tasks(workspace: &Workspace) -> Result<()> {
+    let (shell, python) = (test_shell(workspace, "python")?, tasks_python(workspace)?);
+    let cache = workspace.target.join("python-tasks/mypy");
+    cmd!(shell, "{python} -m mypy --cache-dir {cache} src").run()?;
+    Ok(cmd!(shell, "{python} -m unittest discover -v -s tests").run()?)
+}
+
+/// A Python test suite whose tools are installed and whose environment variables are set.
+struct PythonSuite {
+    shell: Shell,
+    python: PathBuf,
+}
+
+impl PythonSuite {
+    /// Prepares the suite in `interop/NAME` with the packages of its `requirements.txt`.
+    fn new(workspace: &Workspace, name: &str) -> Result<PythonSuite> {
+        let dir = format!("interop/{name}");
+        let python = tools::virtualenv(workspace, &format!("interop-{name}"), &dir)?;
+        Ok(PythonSuite { shell: test_shell(workspace, &dir)?, python })
+    }
+
+    fn run(&self) -> Result<()> {
+        unittest(&self.shell, &self.python)
+    }
+}
+
+fn mcp_suite(workspace: &Workspace) -> Result<PythonSuite> {
+    let suite = PythonSuite::new(workspace, "mcp")?;
+    let home = workspace.target.join("interop-mcp");
+    let inspector = "node_modules/@modelcontextprotocol/inspector/clients/launcher/build/index.js";
+    suite.shell.set_var("NODE", tools::node(&suite.shell, &home, &suite.python)?);
+    suite.shell.set_var("MCP_INSPECTOR", home.join(inspector));
+    Ok(suite)
+}
+
+pub fn setup_mcp_client(workspace: &Workspace) -> Result<()> {
+    mcp_suite(workspace).map(drop)
+}
+
+pub fn mcp_client(workspace: &Workspace) -> Result<()> {
+    mcp_suite(workspace)?.run()
+}
+
+fn browser_suite(workspace: &Workspace) -> Result<PythonSuite> {
+    let suite = PythonSuite::new(workspace, "browser")?;
+    suite.shell.set_var("DANUBE_CHROMIUM", tools::chromium(&suite.shell)?);
+    Ok(suite)
+}
+
+pub fn setup_browser(workspace: &Workspace) -> Result<()> {
+    browser_suite(workspace).map(drop)
+}
+
+pub fn browser(workspace: &Workspace) -> Result<()> {
+    let suite = browser_suite(workspace)?;
+    let screenshots = workspace.target.join("console-pictures");
+    suite.shell.set_var("DANUBE_PICTURES", &screenshots);
+    suite.run()?;
+    eprintln!("screenshots of every page are in {}", screenshots.display());
+    Ok(())
+}
+
+fn storage_suite(workspace: &Workspace) -> Result<PythonSuite> {
+    let suite = PythonSuite::new(workspace, "storage")?;
+    suite.shell.set_var("DANUBE_VALKEY", tools::valkey(workspace)?);
+    Ok(suite)
+}
+
+pub fn setup_storage(workspace: &Workspace) -> Result<()> {
+    storage_suite(workspace).map(drop)
+}
+
+pub fn storage(workspace: &Workspace) -> Result<()> {
+    storage_rounds(workspace, STORAGE_ROUNDS)
+}
+
+/// Runs the S3 and Valkey tests with the given number of rounds of random failures.
+pub fn storage_rounds(workspace: &Workspace, rounds: u32) -> Result<()> {
+    let suite = storage_suite(workspace)?;
+    set_default_rounds(&suite.shell, rounds);
+    suite.run()
+}
+
+pub fn setup_deploy(workspace: &Workspace) -> Result<()> {
+    tools::systemd(&PythonSuite::new(workspace, "deploy")?.shell)
+}
+
+pub fn deploy(workspace: &Workspace) -> Result<()> {
+    PythonSuite::new(workspace, "deploy")?.run()
+}
+
+pub fn setup_prometheus(workspace: &Workspace) -> Result<()> {
+    tools::prometheus(workspace).map(drop)
+}
+
+/// Tests the alert rules and dashboard queries on a Prometheus server that scrapes a broker.
+pub fn prometheus(workspace: &Workspace) -> Result<()> {
+    let shell = test_shell(workspace, "interop/observability")?;
+    shell.set_var("PROMETHEUS_BIN", tools::prometheus(workspace)?);
+    unittest(&shell, Path::new("python3"))
+}

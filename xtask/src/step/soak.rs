@@ -1,0 +1,66 @@
+//! The long randomised test runs of `cargo xtask soak`.
+
+use super::{build, interop};
+use crate::runner::{SEED_VARIABLES, seed};
+use crate::workspace::Workspace;
+use anyhow::Result;
+use xshell::cmd;
+
+/// Rounds in each of the two cluster fault tests: every fault three times.
+const CLUSTER_ROUNDS: u32 = 54;
+const LOST_MACHINE_ROUNDS: u32 = 100;
+const STORAGE_ROUNDS: u32 = 80;
+/// How often the library tests are repeated, each time with another seed.
+const PROPERTY_PASSES: u64 = 5;
+/// The number of generated hostile strings that are sent through every admin operation.
+const HOSTILE_STRINGS: &str = "20";
+const POWER_LOSS_HISTORIES: &str = "20000";
+const ENGINE_HISTORIES: &str = "10000";
+
+pub fn cluster(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    interop::set_default_rounds(&shell, CLUSTER_ROUNDS);
+    build::matching_tests(&shell, "cluster::lab::")
+}
+
+pub fn crashes(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    interop::set_default_rounds(&shell, LOST_MACHINE_ROUNDS);
+    build::matching_tests(&shell, "lost_machine::")?;
+    build::matching_tests(&shell, "crash")
+}
+
+pub fn storage(workspace: &Workspace) -> Result<()> {
+    interop::storage_rounds(workspace, STORAGE_ROUNDS)
+}
+
+/// Repeats the library tests with consecutive seeds. Raising `PROPTEST_CASES` instead would give
+/// cheap and expensive properties the same number of cases.
+pub fn properties(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    let first = seed()?;
+    for seed in first..first + PROPERTY_PASSES {
+        eprintln!("-- library tests with seed {seed}");
+        cmd!(shell, "cargo test --quiet --locked --workspace --exclude danube --tests")
+            .envs(SEED_VARIABLES.map(|name| (name, seed.to_string())))
+            .run()?;
+    }
+    shell.set_var("PROPTEST_CASES", HOSTILE_STRINGS);
+    build::matching_tests(&shell, "untrusted::")
+}
+
+pub fn power_loss(workspace: &Workspace) -> Result<()> {
+    let (shell, seed) = (workspace.shell()?, seed()?.to_string());
+    cmd!(shell, "cargo run --release --locked -p danube-store --example power_loss --")
+        .args(["--histories", POWER_LOSS_HISTORIES, "--seed", &seed])
+        .run()?;
+    Ok(())
+}
+
+pub fn engine(workspace: &Workspace) -> Result<()> {
+    let (shell, seed) = (workspace.shell()?, seed()?.to_string());
+    cmd!(shell, "cargo run --release --locked -p danube-sim --example subscriptions --")
+        .args([&seed, ENGINE_HISTORIES])
+        .run()?;
+    Ok(())
+}
