@@ -1,44 +1,47 @@
-//! What can go wrong, sorted by what the caller should do about it.
+//! The error type shared by all crates, classified by what the caller should do.
 //!
-//! Every refusal that leaves the product is a [`Fault`]: a kind and a sentence. The kind becomes a
-//! status code in the `wire` crate and nowhere else; the sentence names what failed, on which
-//! topic or file, why, and what to do next.
+//! Every error returned to a client is a [`Fault`]: a kind and a message. Only `danube-wire` maps
+//! the kind to a status code. The message states what failed, on which topic or file, why, and the
+//! remedy.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What the caller should do about a fault.
+/// The category of an error, which determines how the caller should react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
-    /// Try again, here or elsewhere: moving, loading, shutting down, an internal time-out.
+    /// A transient failure, such as a topic that is moving or loading, a broker shutdown or an
+    /// internal timeout. Retry on this or another broker.
     Retry,
-    /// Try again later, there is too much of something now: memory, disk, quota.
+    /// A resource such as memory, disk space or a quota is exhausted. Retry later.
     Exhausted,
-    /// Mend the request: a bad name, a missing field, an oversize or rejected message.
+    /// The request is invalid, for example a malformed name, a missing field, or an oversized or
+    /// rejected message. Retrying it unchanged will fail again.
     Invalid,
-    /// The thing named does not exist.
+    /// The named resource does not exist.
     NotFound,
-    /// The thing to be made exists.
+    /// The resource to be created already exists.
     AlreadyExists,
-    /// The request is fine but the state of the system forbids it; somebody must change that.
+    /// The request is valid, but the current state of the system does not allow it. Change that
+    /// state before retrying.
     Precondition,
-    /// No or bad credentials.
+    /// Credentials are missing or invalid.
     Unauthenticated,
-    /// Known, but not allowed.
+    /// The caller is authenticated but not authorized for the operation.
     Denied,
-    /// This broker does not offer the operation in its mode.
+    /// The broker does not support the operation in its current mode.
     Unsupported,
-    /// A failure on our side that a retry may not mend: a damaged file, a broken promise of ours.
+    /// An internal failure that a retry may not fix, such as a corrupt file or a violated
+    /// invariant.
     Internal,
 }
 
-/// A refusal: what to do about it, and a sentence for a person.
+/// An error with a machine-readable kind and a human-readable message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
-    /// What the caller should do.
     pub kind: FaultKind,
-    /// Lower case, no final dot, wrong values in back-quotes.
+    /// The error text: lower case, no final period, offending values in backticks.
     pub message: String,
 }
 
@@ -49,37 +52,30 @@ impl Fault {
         Fault { kind, message: crate::text::message(&message.into()) }
     }
 
-    /// [`FaultKind::Invalid`]: mend the request.
     pub fn invalid(message: impl Into<String>) -> Fault {
         Fault::new(FaultKind::Invalid, message)
     }
 
-    /// [`FaultKind::NotFound`]: no such thing.
     pub fn not_found(message: impl Into<String>) -> Fault {
         Fault::new(FaultKind::NotFound, message)
     }
 
-    /// [`FaultKind::AlreadyExists`]: it is there already.
     pub fn already_exists(message: impl Into<String>) -> Fault {
         Fault::new(FaultKind::AlreadyExists, message)
     }
 
-    /// [`FaultKind::Precondition`]: the state of the system forbids it.
     pub fn precondition(message: impl Into<String>) -> Fault {
         Fault::new(FaultKind::Precondition, message)
     }
 
-    /// [`FaultKind::Retry`]: try again.
     pub fn retry(message: impl Into<String>) -> Fault {
         Fault::new(FaultKind::Retry, message)
     }
 
-    /// [`FaultKind::Exhausted`]: try again later.
     pub fn exhausted(message: impl Into<String>) -> Fault {
         Fault::new(FaultKind::Exhausted, message)
     }
 
-    /// [`FaultKind::Internal`]: a failure on our side.
     pub fn internal(message: impl Into<String>) -> Fault {
         Fault::new(FaultKind::Internal, message)
     }

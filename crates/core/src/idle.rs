@@ -1,32 +1,32 @@
-//! Which topics that go by themselves have been unused for how long.
+//! Tracks how long topics created from a template have been unused, for automatic deletion.
 //!
-//! What this leaves to others: which templates let their topics go, whether a topic is used, and
-//! whether it has something left that somebody may still want.
-//!
-//! Law: a topic is due once its time has passed since it was last used, and not before. One that was
-//! never heard of is taken as used when its template was.
+//! A topic is due once its template's idle timeout has elapsed since its last use, never earlier.
+//! The caller decides what counts as use, and checks whether a due topic still has data to keep.
 
 use crate::ids::Tick;
 use crate::name::TopicName;
 use crate::pattern::TopicPattern;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Unused topics by the template that made them.
+/// Tracks unused topics, grouped by the template that created them.
 #[derive(Debug, Default)]
 pub struct Idle(BTreeMap<TopicPattern, Made>);
 
-/// The unused topics of one template.
+/// The idle timeout and the unused topics of one template.
 #[derive(Debug)]
 struct Made {
-    /// After how long they go, in milliseconds.
+    /// Idle time after which a topic is due for deletion, in milliseconds.
     after_ms: u64,
-    /// By base name: since when nobody uses it.
+    /// When each topic was last used, keyed by its name without the partition suffix.
     since: BTreeMap<TopicName, Tick>,
 }
 
 impl Idle {
-    /// Takes over after how long the topics of each template go; those of others stay. The templates
-    /// that are new here: whoever asked has to tell of the topics that they have made.
+    /// Replaces the idle timeouts (in milliseconds, by template). Topics of templates that are not
+    /// listed are no longer tracked.
+    ///
+    /// Returns the templates that were not tracked before. The caller must report their existing
+    /// topics with [`mark_idle`](Self::mark_idle).
     pub fn follow(&mut self, timed: BTreeMap<TopicPattern, u64>) -> BTreeSet<TopicPattern> {
         self.0.retain(|pattern, _| timed.contains_key(pattern));
         let mut new = BTreeSet::new();
@@ -40,15 +40,15 @@ impl Idle {
         new
     }
 
-    /// Nobody uses a topic any more, which `template` has made.
+    /// Records that `topic`, created from `template`, has been unused since `now`.
     pub fn rests(&mut self, now: Tick, template: &TopicPattern, topic: &TopicName) {
         if let Some(made) = self.0.get_mut(template) {
             made.since.insert(topic.base(), now);
         }
     }
 
-    /// Takes out up to `most` topics whose time is up. One that stays is forgotten until it
-    /// [rests](Idle::rests) again.
+    /// Removes and returns up to `limit` topics whose idle timeout has elapsed. A returned topic
+    /// that the caller keeps is not tracked until it is [marked idle](IdleTopics::mark_idle) again.
     pub fn take_due(&mut self, now: Tick, most: usize) -> Vec<TopicName> {
         let mut due = Vec::new();
         for made in self.0.values_mut() {
@@ -87,7 +87,7 @@ mod tests {
         idle.rests(Tick(0), &all, &topic("/a/x-part-0"));
         idle.rests(Tick(10), &all, &topic("/a/y"));
         idle.rests(Tick(10), &other, &topic("/b/z"));
-        // Used again, in another of its partitions.
+        // Using another partition of the topic resets its idle time.
         idle.rests(Tick(50), &all, &topic("/a/x-part-1"));
         assert!(idle.take_due(Tick(109), 9).is_empty());
         assert_eq!(idle.take_due(Tick(110), 9), [topic("/a/y")]);

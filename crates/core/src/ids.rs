@@ -1,10 +1,5 @@
-//! Newtypes for the numbers of the product, so that two bare `u64` in one signature cannot be
-//! swapped.
-//!
-//! Consumer and producer ids say where they belong: the upper 32 bits are the topic's id, the
-//! lower 31 a hash of the names. The same names give the same id after a restart or a move, and
-//! any broker finds the topic from an id alone. They stay within `1 ..= 2^63 - 1`, because one of
-//! the official clients reads them as signed numbers and ignores what is not positive.
+//! Newtypes for ids, offsets and timestamps, so that integer arguments cannot be swapped by
+//! mistake.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -27,12 +22,12 @@ macro_rules! number {
 }
 
 number! {
-    /// A topic's (or topic partition's) number: dense, given by the catalog, never given twice.
-    /// A topic that is deleted and made again is another topic.
+    /// The id of a topic or topic partition. The catalog assigns ids sequentially and never reuses
+    /// them, so a topic that is deleted and recreated gets a new id.
     TopicId(u32)
 }
 number! {
-    /// A subscription's number within its topic: given by the catalog, never given twice.
+    /// The id of a subscription within its topic. The catalog assigns it and never reuses it.
     SubscriptionId(u32)
 }
 number! {
@@ -40,90 +35,105 @@ number! {
     Offset(u64)
 }
 number! {
-    /// A consumer on one topic partition; see the module documentation for its shape.
+    /// The id of a consumer on one topic partition.
+    ///
+    /// The low 31 bits are a hash of the subscription and consumer names, and the 32 bits above
+    /// them are the topic id. The id is therefore stable across restarts and topic moves, and any
+    /// broker can derive the topic from it. It stays within `1..=i64::MAX`, because one upstream
+    /// client reads it as a signed integer and ignores values that are not positive.
     ConsumerId(u64)
 }
 number! {
-    /// A producer on one topic partition; see the module documentation for its shape.
+    /// The id of a producer on one topic partition: the topic id and a hash of the producer name,
+    /// in the same layout as [`ConsumerId`].
     ProducerId(u64)
 }
 number! {
-    /// One life of a topic on a broker; grows with each assignment. A lower one is refused.
+    /// A topic's ownership epoch, which increases each time the topic is assigned to a broker.
+    /// Requests with a lower epoch are rejected.
     Epoch(u32)
 }
 number! {
-    /// A broker's number in its cluster; one that is alone is 1.
+    /// The id of a broker in its cluster. A standalone broker has id 1.
     NodeId(u64)
 }
 number! {
-    /// One process start, granted by the catalog; grows with each start of this data directory.
+    /// Identifies one run of a broker process. The catalog grants a higher value each time a broker
+    /// starts on the same data directory.
     Incarnation(u32)
 }
 number! {
-    /// A schema subject's number: given by the catalog from 1, never given twice. A message carries
-    /// it with the number of the version.
+    /// The id of a schema subject. The catalog assigns ids from 1 and never reuses them. A message
+    /// carries this id together with the schema version.
     SchemaId(u64)
 }
 number! {
-    /// Milliseconds on a monotonic clock with an arbitrary origin. All delays run on this one.
+    /// Milliseconds on a monotonic clock with an arbitrary origin. All delays and timeouts use this
+    /// clock.
     Tick(u64)
 }
 number! {
-    /// Milliseconds since the Unix epoch. For people and records, and for what they ask for by the time of day.
+    /// Wall-clock time in milliseconds since the Unix epoch. Used for display, stored records and
+    /// requests that name a time of day.
     WallMs(u64)
 }
 
 impl NodeId {
-    /// A broker that is alone.
+    /// The id of a standalone broker.
     pub const ALONE: NodeId = NodeId(1);
 
-    /// Whether it is that of a broker that is alone.
+    /// Returns whether this is the id that a standalone broker uses.
     pub fn is_alone(&self) -> bool {
         *self == NodeId::ALONE
     }
 
-    /// [`ALONE`](Self::ALONE), for what was stored before there were others.
+    /// Returns [`STANDALONE`](Self::STANDALONE), as the serde default for records that have no
+    /// broker id.
     pub fn alone() -> NodeId {
         NodeId::ALONE
     }
 }
 
 impl SubscriptionId {
-    /// Not a subscription: what was published again of a dead-letter topic.
+    /// Reserved id that records which messages of a dead-letter topic have been replayed.
     pub const REPLAY: SubscriptionId = SubscriptionId(0);
-    /// Not a subscription: where the replay of a dead-letter topic ends that has not come there.
+    /// Reserved id whose cursor is the end offset of an unfinished dead-letter replay, or 0 if
+    /// there is none.
     pub const REPLAY_END: SubscriptionId = SubscriptionId(u32::MAX);
 
-    /// Not a subscription: its cursor is where a topic begins that somebody has purged.
+    /// Reserved id whose cursor is the first offset of a topic after a purge.
     pub const PURGED: SubscriptionId = SubscriptionId(u32::MAX - 1);
 
-    /// Not a subscription: its keys say when each schedule fired last, and which features of tasks the topic uses.
+    /// Reserved id whose keys record when each schedule last fired and which task features the
+    /// topic uses.
     pub const TASKS: SubscriptionId = SubscriptionId(u32::MAX - 2);
 
-    /// Not a subscription: its cursor is the log sequence number at which this log has inherited the topic's files.
+    /// Reserved id whose cursor is the log sequence number at which this log adopted the topic's
+    /// segments from a failed broker.
     pub const INHERITED: SubscriptionId = SubscriptionId(u32::MAX - 3);
 
-    /// Whether the catalog never gives this number: progress under it belongs to the broker, stays
-    /// with its topic, and keeps no message.
+    /// Returns whether this id is reserved for the broker's own bookkeeping. The catalog never
+    /// assigns it to a subscription. Progress stored under it stays with the topic and does not
+    /// hold back retention.
     pub fn is_reserved(self) -> bool {
         self == SubscriptionId::REPLAY || self >= SubscriptionId::INHERITED
     }
 }
 
 impl Offset {
-    /// The next position. Saturates, so that a hostile number read from disk cannot overflow.
+    /// Returns the next offset. Saturates, so that a corrupt value read from disk cannot overflow.
     pub fn next(self) -> Offset {
         self.plus(1)
     }
 
-    /// The position `count` further on, saturating.
+    /// Returns this offset plus `count`, saturating.
     pub fn plus(self, count: u64) -> Offset {
         Offset(self.0.saturating_add(count))
     }
 }
 
 impl Tick {
-    /// The moment `delay_ms` later, saturating.
+    /// Returns the time `delay_ms` later, saturating.
     pub fn after_ms(self, delay_ms: u64) -> Tick {
         Tick(self.0.saturating_add(delay_ms))
     }
@@ -136,7 +146,7 @@ fn scoped(topic: TopicId, parts: &[&str]) -> u64 {
     let mut hash = FNV_OFFSET_BASIS;
     for part in parts {
         hash = fnv1a_64(hash, part.as_bytes());
-        // A byte that no UTF-8 text contains keeps ("ab", "c") apart from ("a", "bc").
+        // 0xff never occurs in UTF-8, so it separates ("ab", "c") from ("a", "bc").
         hash = fnv1a_64(hash, &[0xff]);
     }
     let folded = (hash ^ (hash >> 32)) & NAME_MASK;
@@ -144,24 +154,24 @@ fn scoped(topic: TopicId, parts: &[&str]) -> u64 {
 }
 
 impl ConsumerId {
-    /// The id of `consumer` on `subscription` of `topic`.
+    /// Derives the stable id of `consumer` on `subscription` of `topic`.
     pub fn derive(topic: TopicId, subscription: &str, consumer: &str) -> ConsumerId {
         ConsumerId(scoped(topic, &["consumer", subscription, consumer]))
     }
 
-    /// The topic that this id belongs to; `None` for a number that no broker ever gave out.
+    /// Returns the topic id encoded in this consumer id, or `None` if the value is out of range.
     pub fn topic(self) -> Option<TopicId> {
         topic_of(self.0)
     }
 }
 
 impl ProducerId {
-    /// The id of `producer` on `topic`.
+    /// Derives the stable id of `producer` on `topic`.
     pub fn derive(topic: TopicId, producer: &str) -> ProducerId {
         ProducerId(scoped(topic, &["producer", producer]))
     }
 
-    /// The topic that this id belongs to; `None` for a number that no broker ever gave out.
+    /// Returns the topic id encoded in this producer id, or `None` if the value is out of range.
     pub fn topic(self) -> Option<TopicId> {
         topic_of(self.0)
     }
@@ -174,8 +184,8 @@ fn topic_of(id: u64) -> Option<TopicId> {
 /// Start value of the 64-bit FNV-1a hash.
 pub const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
-/// One run of 64-bit FNV-1a over `bytes`, continuing from `hash`
-/// (Fowler, Noll, Vo; draft-eastlake-fnv). The official clients route keys with the same hash.
+/// Hashes `bytes` with 64-bit FNV-1a (Fowler, Noll, Vo; draft-eastlake-fnv), continuing from
+/// `hash`. The upstream clients route keys with the same hash.
 pub fn fnv1a_64(mut hash: u64, bytes: &[u8]) -> u64 {
     for byte in bytes {
         hash ^= u64::from(*byte);
@@ -184,7 +194,7 @@ pub fn fnv1a_64(mut hash: u64, bytes: &[u8]) -> u64 {
     hash
 }
 
-/// The partition of `key` among `count`: the one that all clients send it to.
+/// Returns the partition, out of `count`, to which all client libraries route `key`.
 pub fn partition_of(key: &str, count: usize) -> usize {
     let index = fnv1a_64(FNV_OFFSET_BASIS, key.as_bytes()) % (count.max(1) as u64);
     usize::try_from(index).expect("less than the count")
@@ -203,7 +213,8 @@ mod tests {
         assert_eq!(hash("foobar"), 0x8594_4171_f739_67e8);
     }
 
-    /// From the published hashes `af63dc4c8601ec8c` and `85944171f73967e8`.
+    /// The expected partitions follow from the published FNV-1a hashes `af63dc4c8601ec8c` and
+    /// `85944171f73967e8`.
     #[test]
     fn keys_go_where_the_other_clients_send_them() {
         assert_eq!(partition_of("a", 3), 1);
@@ -211,7 +222,8 @@ mod tests {
         assert_eq!(partition_of("anything", 1), 0);
     }
 
-    /// Clients keep these ids over a broker's restart, so a changed hash is a broken promise.
+    /// Clients keep consumer and producer ids across broker restarts, so the hash must never
+    /// change.
     #[test]
     fn derived_ids_are_pinned() {
         assert_eq!(ConsumerId::derive(TopicId(7), "s", "c"), ConsumerId(15_407_054_124));

@@ -1,9 +1,8 @@
-//! What a topic is for, and the settings that follow from it.
+//! Topic intents (workload profiles) and the settings that they imply.
 //!
-//! An [`Intent`] expands into [`StreamSettings`], the document stored with the topic, so that no
-//! client's builder flags and no broker's configuration can make two environments differ.
-//! The four profiles, their aliases and the fields of the document are those of the product's
-//! seed, "Stream Intents & Workload Profiles".
+//! An [`Intent`] expands into [`StreamSettings`], which are stored with the topic. The topic
+//! therefore behaves the same in every environment, regardless of client options and broker
+//! configuration.
 
 use crate::fault::Fault;
 use crate::name::TopicName;
@@ -12,17 +11,18 @@ pub use crate::policy::PoisonPolicy;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// How messages of a topic reach its subscriptions.
+/// The delivery guarantee of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Delivery {
-    /// In memory, to whoever listens now; nothing is stored or repeated.
+    /// At most once: messages go from memory to the connected consumers and are never stored or
+    /// redelivered.
     NonReliable,
-    /// Through the log, at least once, with acknowledgements.
+    /// At least once: messages are written to the log and redelivered until acknowledged.
     Reliable,
 }
 
 impl Delivery {
-    /// The stored spelling: `NonReliable` or `Reliable`.
+    /// Returns the stored spelling: `NonReliable` or `Reliable`.
     pub fn as_str(self) -> &'static str {
         match self {
             Delivery::NonReliable => "NonReliable",
@@ -30,36 +30,38 @@ impl Delivery {
         }
     }
 
-    /// Parses either spelling; case does not matter, and `-` and `_` are skipped.
+    /// Parses `NonReliable` or `Reliable`, ignoring case, `-` and `_`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid) for any other word.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid) for any other value.
     pub fn parse(text: &str) -> Result<Delivery, Fault> {
         match text.to_ascii_lowercase().replace(['-', '_'], "").as_str() {
             "nonreliable" => Ok(Delivery::NonReliable),
             "reliable" => Ok(Delivery::Reliable),
             _ => Err(Fault::invalid(format!(
-                "unknown delivery `{}`; known are NonReliable and Reliable",
+                "unknown delivery `{}`; expected NonReliable or Reliable",
                 text.escape_debug()
             ))),
         }
     }
 }
 
-/// What an acknowledged publish of a topic survives; each survives what those before it do.
+/// How far a publish is written to the local log before it is acknowledged. Variants are ordered
+/// from least to most durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WalSyncMode {
-    /// Nothing promised: acknowledged once accepted, written soon after.
+    /// Acknowledges a publish once it is accepted and writes it shortly afterwards. A crash can
+    /// lose it.
     Async,
-    /// A crash or kill of the process: acknowledged once the kernel has the bytes.
+    /// Acknowledges a publish once it is in the OS page cache. Survives a process crash or kill.
     OsCacheFlush,
-    /// A power loss: acknowledged once the device has the bytes (`fdatasync`, shared by a batch).
+    /// Acknowledges a publish after an `fdatasync` shared by a batch of writes. Survives a power
+    /// loss.
     FsyncBatch,
 }
 
 impl WalSyncMode {
-    /// The stored spelling.
     pub fn as_str(self) -> &'static str {
         match self {
             WalSyncMode::Async => "async",
@@ -68,63 +70,67 @@ impl WalSyncMode {
         }
     }
 
-    /// What something that was answered in this mode survives, as the end of a sentence.
+    /// Describes the failures that a publish acknowledged in this mode survives, as text that
+    /// follows the word "survives".
     pub fn survives(self) -> &'static str {
         match self {
             WalSyncMode::Async => {
-                "nothing for certain: it is answered once the broker has taken it, and written a \
-                 moment later"
+                "nothing for certain: it is acknowledged once the broker has accepted it, \
+                 and written shortly afterwards"
             }
             WalSyncMode::OsCacheFlush => {
-                "a crash or kill of the broker: it is answered once the kernel has it; a power \
-                 loss or kernel crash may lose the last moments"
+                "a crash or kill of the broker: it is acknowledged once the kernel has it; a \
+                 power loss or kernel crash may lose the most recent writes"
             }
-            WalSyncMode::FsyncBatch => "a power loss: it is answered once the device has it",
+            WalSyncMode::FsyncBatch => "a power loss: it is acknowledged once it is synced to disk",
         }
     }
 
-    /// Parses a stored spelling; case does not matter and `-` equals `_`.
+    /// Parses a WAL sync mode, ignoring case and treating `-` as `_`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), listing the words.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid modes.
     pub fn parse(text: &str) -> Result<WalSyncMode, Fault> {
         match text.to_ascii_lowercase().replace('-', "_").as_str() {
             "async" => Ok(WalSyncMode::Async),
             "os_cache_flush" => Ok(WalSyncMode::OsCacheFlush),
             "fsync_batch" => Ok(WalSyncMode::FsyncBatch),
             _ => Err(Fault::invalid(format!(
-                "unknown WAL sync mode `{}`; known are async, os_cache_flush, fsync_batch",
+                "unknown WAL sync mode `{}`; expected one of async, os_cache_flush, fsync_batch",
                 text.escape_debug()
             ))),
         }
     }
 }
 
-/// The level an acknowledgement of a publish waits for. `wal_sync_mode` is its local half. Each survives what those before it do.
+/// Where a publish must be stored before it is acknowledged. [`WalSyncMode`] controls the local
+/// write. Variants are ordered from least to most durable.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Persistence {
-    /// Memory only.
+    /// Messages are kept in memory only.
     None,
-    /// The local journal, as `wal_sync_mode` says.
+    /// A publish is acknowledged once it is in the local journal, synced according to
+    /// `wal_sync_mode`.
     #[default]
     Wal,
-    /// The same, and the shared store a moment later; there is a limit to what it may lack.
+    /// A publish is acknowledged once it is in the local journal, and is uploaded to the object
+    /// store in the background. The upload lag is bounded.
     WalShipped,
-    /// The local journal and a write buffer, which has it until the shared store does.
+    /// A publish is acknowledged once it is in the local journal and in the write buffer, which
+    /// keeps it until it is uploaded to the object store.
     WalBuffered,
-    /// The shared store.
+    /// A publish is acknowledged once it is in the object store.
     Tier,
 }
 
 impl Persistence {
-    /// Those that can be chosen.
+    /// The persistence levels that a user can select.
     pub const CHOSEN: [Persistence; 4] =
         [Persistence::Wal, Persistence::WalShipped, Persistence::WalBuffered, Persistence::Tier];
 
-    /// The stored spelling.
     pub fn as_str(self) -> &'static str {
         match self {
             Persistence::None => "none",
@@ -135,77 +141,81 @@ impl Persistence {
         }
     }
 
-    /// Parses what can be chosen; case does not matter and `-` equals `_`. Whether anything is kept at all follows from
-    /// how messages travel.
+    /// Parses a selectable persistence level, ignoring case and treating `-` as `_`. `none` is not
+    /// accepted, because it follows from the topic's delivery mode.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), listing the words.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid levels.
     pub fn parse(text: &str) -> Result<Persistence, Fault> {
         let wanted = text.to_ascii_lowercase().replace('-', "_");
         Persistence::CHOSEN.into_iter().find(|level| level.as_str() == wanted).ok_or_else(|| {
             Fault::invalid(format!(
-                "unknown persistence `{}`; known are wal, wal_shipped, wal_buffered, tier",
+                "unknown persistence `{}`; expected one of wal, wal_shipped, wal_buffered, tier",
                 text.escape_debug()
             ))
         })
     }
 
-    /// The same in the words of the existing product: `local` or `cloud_tiered`.
+    /// Maps a storage mode of the upstream Danube project (`local` or `cloud_tiered`) to a
+    /// persistence level.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), listing the words.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid modes.
     pub fn of_storage_mode(text: &str) -> Result<Persistence, Fault> {
         match text {
             "local" => Ok(Persistence::Wal),
             "cloud_tiered" => Ok(Persistence::WalShipped),
             other => Err(Fault::invalid(format!(
-                "unknown storage mode `{}`; known are local, cloud_tiered",
+                "unknown storage mode `{}`; expected local or cloud_tiered",
                 other.escape_debug()
             ))),
         }
     }
 
-    /// Whether it promises anything of a shared store.
+    /// Returns whether this persistence level requires an object store.
     pub fn needs_store(self) -> bool {
         self >= Persistence::WalShipped
     }
 
-    /// What something that was answered at this level, and in this mode, survives, as the end of a sentence.
+    /// Describes the failures that a publish acknowledged at this level and sync mode survives, as
+    /// text that follows the word "survives".
     pub fn survives(self, mode: WalSyncMode) -> String {
         match self {
             Persistence::None | Persistence::Wal => mode.survives().to_owned(),
             Persistence::WalShipped => format!(
-                "{}; of what was answered in its last seconds a broker whose machine is lost may take some along",
+                "{}; if the broker's machine is lost, writes acknowledged in its last \
+                 seconds may be lost",
                 mode.survives()
             ),
             Persistence::WalBuffered => {
-                "the loss of the broker's machine: it is answered once the write buffer has it, which keeps it until the shared \
-                 store does"
+                "the loss of the broker's machine: it is acknowledged once it is in the \
+                 write buffer, which keeps it until it is in the object store"
                     .to_owned()
             }
             Persistence::Tier => {
-                "the loss of the broker's machine: it is answered once the shared store has it"
+                "the loss of the broker's machine: it is acknowledged once it is in the \
+                 object store"
                     .to_owned()
             }
         }
     }
 }
 
-/// What a topic is for.
+/// The workload profile of a topic, which determines its durability, retry and retention defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Intent {
-    /// Live metrics and heartbeats: only now matters.
+    /// Live metrics and heartbeats: messages are not stored, because only current values matter.
     Realtime,
     /// An event bus: every subscription gets every event, at least once.
     EventStream,
-    /// A durable work queue: each task is done, or lands in the dead letters.
+    /// A durable work queue: each task is either completed or dead-lettered.
     TaskQueue,
-    /// A ledger: nothing is ever skipped.
+    /// A ledger: no message is ever skipped, and one that keeps failing blocks delivery.
     AuditLog,
 }
 
-/// Every name that can be given for an intent: the canonical one first, then its aliases.
+/// The accepted names of each intent: its canonical name and its aliases.
 pub const INTENT_NAMES: [(Intent, &str, &[&str]); 4] = [
     (Intent::Realtime, "realtime", &["telemetry_firehose", "firehose", "telemetry", "ephemeral"]),
     (
@@ -218,10 +228,10 @@ pub const INTENT_NAMES: [(Intent, &str, &[&str]); 4] = [
 ];
 
 impl Intent {
-    /// Parses a canonical name or an alias; case does not matter and `-` equals `_`.
+    /// Parses a canonical intent name or an alias, ignoring case and treating `-` as `_`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), listing every name that would have been taken.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), listing all accepted names.
     pub fn parse(text: &str) -> Result<Intent, Fault> {
         let wanted = text.to_ascii_lowercase().replace('-', "_");
         INTENT_NAMES
@@ -234,14 +244,14 @@ impl Intent {
                     .map(|(_, name, aliases)| format!("{name} ({})", aliases.join(", ")))
                     .collect();
                 Fault::invalid(format!(
-                    "unknown intent `{}`; known are {}",
+                    "unknown intent `{}`; expected one of {}",
                     text.escape_debug(),
                     names.join("; ")
                 ))
             })
     }
 
-    /// The canonical name, as stored.
+    /// Returns the canonical name, which is also the stored spelling.
     pub fn as_str(self) -> &'static str {
         match self {
             Intent::Realtime => "realtime",
@@ -251,7 +261,7 @@ impl Intent {
         }
     }
 
-    /// How messages travel with it.
+    /// Returns the delivery guarantee of topics with this intent.
     pub fn delivery(self) -> Delivery {
         match self {
             Intent::Realtime => Delivery::NonReliable,
@@ -259,13 +269,14 @@ impl Intent {
         }
     }
 
-    /// Whether every message is to reach somebody, also one that came before anybody had subscribed.
+    /// Returns whether messages published before the first subscription exists must still be
+    /// delivered.
     pub fn waits_for_subscription(self) -> bool {
         matches!(self, Intent::TaskQueue | Intent::AuditLog)
     }
 
-    /// Expands the profile into the settings stored with `topic`. A dead-letter topic gets none of
-    /// its own: what cannot be handled there blocks, and waits for a person.
+    /// Expands the intent into the settings stored with `topic`. A dead-letter topic has no
+    /// dead-letter topic of its own: a poison message there blocks until an operator resolves it.
     pub fn expand(self, topic: &TopicName) -> StreamSettings {
         use PoisonPolicy::{Block, DeadLetter};
         use WalSyncMode::{Async, FsyncBatch, OsCacheFlush};
@@ -302,43 +313,39 @@ impl fmt::Display for Intent {
     }
 }
 
-/// The document at `/topics/{ns}/{topic}/intent`: an intent, expanded. The topic's broker reads
-/// it at every load and has no say of its own.
+/// The settings expanded from a topic's intent, exposed at `/topics/{ns}/{topic}/intent`. The
+/// owning broker reads them each time it loads the topic and cannot override them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSettings {
-    /// The canonical intent.
     pub intent: Intent,
-    /// How messages travel.
     pub delivery: Delivery,
-    /// What an acknowledged publish survives.
     pub wal_sync_mode: WalSyncMode,
-    /// Re-deliveries before a message counts as poison.
+    /// Number of redeliveries before a message is treated as poison.
     pub max_retries: u32,
-    /// First delay before a re-delivery, in milliseconds.
+    /// Delay before the first redelivery, in milliseconds.
     pub backoff_ms: u64,
-    /// What becomes of poison.
     pub poison_policy: PoisonPolicy,
-    /// What the dead-letter topic's name ends with, where there is one.
+    /// Name suffix of the dead-letter topic, if the topic has one.
     pub dlq_suffix: Option<String>,
-    /// The level an acknowledgement waits for.
     pub persistence: Persistence,
 }
 
 impl StreamSettings {
-    /// Has what is stored at all have this level, as there is a shared store.
+    /// Raises the persistence from `wal` to `level`, for use when an object store is configured.
+    /// Leaves any other level unchanged.
     pub fn ship(&mut self, level: Persistence) {
         if self.persistence == Persistence::Wal {
             self.persistence = level;
         }
     }
 
-    /// Where the dead letters of `topic` go under these settings.
+    /// Returns the dead-letter topic of `topic`, if these settings give it one.
     pub fn dead_letter_topic(&self, topic: &TopicName) -> Option<TopicName> {
         self.dlq_suffix.as_ref().and_then(|_| topic.dead_letter().ok())
     }
 
-    /// The failure policy that a new subscription of `topic` inherits; `None` where nothing can
-    /// fail because delivery is `NonReliable`.
+    /// Returns the failure policy that a new subscription of `topic` inherits, or `None` for a
+    /// `NonReliable` topic, which never redelivers.
     pub fn failure_policy(&self, topic: &TopicName) -> Option<FailurePolicy> {
         (self.delivery == Delivery::Reliable).then(|| FailurePolicy {
             max_redelivery_count: self.max_retries,
@@ -349,7 +356,8 @@ impl StreamSettings {
         })
     }
 
-    /// The one-line summary of `describe`, with where dead letters go, for example `task_queue (delivery=reliable, …)`.
+    /// Returns the one-line summary that `describe` prints, for example
+    /// `task_queue (delivery=reliable, …)`.
     pub fn summary(&self, dead_letters: Option<&TopicName>) -> String {
         let delivery = self.delivery.as_str().to_ascii_lowercase();
         let delivery = if delivery == "nonreliable" { "non_reliable" } else { &delivery };
@@ -425,7 +433,7 @@ mod tests {
             .assert_eq(&Intent::TaskQueue.expand(&jobs).summary(jobs.dead_letter().ok().as_ref()));
         expect!["realtime (delivery=non_reliable, wal_sync=async, max_retries=0, backoff_ms=0, poison_policy=none)"]
             .assert_eq(&Intent::Realtime.expand(&jobs).summary(None));
-        // All partitions share the dead letters of their base.
+        // All partitions of a topic share one dead-letter topic.
         let partition = topic("/default/agent-jobs-part-2");
         assert!(
             Intent::TaskQueue

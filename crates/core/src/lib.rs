@@ -1,13 +1,11 @@
-//! Decisions only: everything Danube decides, as pure values and functions.
+//! Danube's domain types and decision logic, as pure values and functions.
 //!
-//! Here live the names and their [`pattern`]s, the intents, the policies, the [`delivery`] engine that
-//! says who receives a message and when it comes back, the life of a topic on a broker ([`ownership`]) and
-//! when one has been [`idle`] for its time, and who has the next turn on a connection ([`turns`]). What this crate leaves to others: what the brokers have
-//! agreed upon (`danube-catalog`), sockets, files, clocks, threads, random numbers.
+//! The crate contains names and topic [`pattern`]s, intents and policies, the [`delivery`] engine
+//! that dispatches and redelivers messages, the topic lifecycle on a broker ([`ownership`]),
+//! [`idle`] topic tracking, and fair scheduling of a connection ([`scheduler`]).
 //!
-//! Law: no IO, no async, no clock, no randomness. Time comes in as an argument ([`Tick`],
-//! [`WallMs`]), effects go out as values, so that a test of a thirty-second backoff takes a
-//! microsecond and one seed replays a whole history.
+//! Invariant: no IO, async, clock or randomness. Time is passed in ([`Tick`], [`WallMs`]) and
+//! effects are returned as values, so tests never sleep and a run is reproducible from its seed.
 
 pub mod delivery;
 pub mod fault;

@@ -1,23 +1,28 @@
-//! When a silent broker is given up, and until when it may count on not having been: its lease.
+//! The timeout after which a silent broker is declared dead, and the length of a broker's lease.
 //!
-//! What this leaves to others: appends, which the shared store fences, and a process that refuses connections, which has ended and
-//! is given up at once.
+//! Writes are protected separately, by fencing in the object store. A broker that refuses
+//! connections has exited, and is declared dead without waiting for the timeout.
 //!
-//! Law: a broker's lease has ended before it is given up for silence, however late the grant arrives.
+//! Invariant: a broker's lease expires before it is declared dead for missing heartbeats, however
+//! late the lease grant arrives.
 
-/// A broker that the leader has not heard of for so long is away.
+/// A broker is unreachable once the leader has received no heartbeat from it for this many
+/// milliseconds.
 pub const SILENT_MS: u64 = 5_000;
-/// What a lease ends earlier, for clocks that differ in pace and for bytes that are on their way.
+/// Safety margin by which a lease expires before the heartbeat timeout, to allow for clock drift
+/// and data in transit.
 const MARGIN_MS: u64 = 500;
 
-/// The lease of a broker that was silent so long when the leader granted it. It counts from when the broker *asked*.
+/// Returns the length of a lease granted `silent_ms` after the leader last heard from the broker.
+/// The broker must measure the lease from when it *sent the request*, not from the response.
 pub fn lease_ms(silent_ms: u64) -> u64 {
     (SILENT_MS - MARGIN_MS).saturating_sub(silent_ms)
 }
 
 #[cfg(test)]
 mod tests {
-    //! One broker and its leaders in every order of their steps, with any pause between two of them.
+    //! Model check of the lease protocol: explores every interleaving of one broker and its
+    //! leaders, with any delay between steps.
 
     use super::*;
     use std::collections::BTreeSet;
@@ -32,12 +37,14 @@ mod tests {
         GrantedWhileGivenUp,
     }
 
-    /// Times are relative to now, and count up to [`SILENT_MS`], so that there is an end to the states.
+    /// State of the lease model. Times are relative to now and capped at [`HEARTBEAT_TIMEOUT_MS`],
+    /// which keeps the state space finite.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
     struct World {
         silent: u64,
         left: u64,
-        /// The age of the broker's question, and the answer that is on its way.
+        /// The age of the pending lease request, and the granted length if the response is in
+        /// transit.
         asked: Option<(u64, Option<u64>)>,
         is_given_up: bool,
     }

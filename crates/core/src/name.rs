@@ -1,25 +1,25 @@
-//! Names of namespaces, topics, subscriptions, consumers and producers.
+//! Validated names of namespaces, topics, subscriptions, consumers and producers.
 //!
-//! A topic is `/namespace/topic`, or has more parts: `/agents/emea/planner.v2`. Each part has letters
-//! and digits of any script, `_`, `-` and `.`, and at most 255 bytes; none is `.` or `..`, so a name can
-//! stand in a key, a log line or a path and never escape it. Partition `i` of a topic is the topic
-//! `<name>-part-<i>`, and the dead letters of a topic and of all its partitions are in `<name>-dlq`.
-//! What names many topics at once is a [`pattern`](crate::pattern).
+//! A topic name is `/namespace/topic` and may have more parts, as in `/agents/emea/planner.v2`. A
+//! part has at most 255 bytes of Unicode letters and digits, `_`, `-` and `.`. It cannot be `.` or
+//! `..`, so a name is safe in a key, a log line or a file path. Partition `i` of a topic is named
+//! `<name>-part-<i>`, and the dead-letter topic for a topic and all its partitions is `<name>-dlq`.
+//! A [`pattern`](crate::pattern) matches many topics.
 //!
-//! Law: a value of these types is well formed; whatever comes from outside is parsed here, once.
+//! Invariant: every value of these types is well formed, because parsing is the only way to create
+//! one.
 
 use crate::fault::Fault;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// Longest part of a name, in bytes.
+/// Maximum length of one slash-separated part of a name, in bytes.
 pub const PART_LEN_MAX: usize = 255;
-/// Longest name of a topic, in bytes.
+/// Maximum length of a topic name, in bytes.
 pub const TOPIC_LEN_MAX: usize = 1024;
-/// What joins a topic's name and a partition's number.
+/// Separator between a topic name and a partition index.
 pub const PARTITION_INFIX: &str = "-part-";
-/// What ends the name of a dead-letter topic.
 const DEAD_LETTER_SUFFIX: &str = "-dlq";
 
 pub(crate) fn check_part(what: &str, whole: &str, part: &str) -> Result<(), Fault> {
@@ -34,7 +34,8 @@ pub(crate) fn check_part(what: &str, whole: &str, part: &str) -> Result<(), Faul
     }
     if let "." | ".." = part {
         return Err(Fault::invalid(format!(
-            "{what} `{}` has the part `{part}`, which leads elsewhere in a path; name it otherwise",
+            "{what} `{}` has the part `{part}`, which is reserved in file paths; choose \
+             another name",
             whole.escape_debug()
         )));
     }
@@ -63,17 +64,18 @@ pub(crate) fn check_whole(what: &str, whole: &str) -> Result<(), Fault> {
 pub struct NamespaceName(Arc<str>);
 
 impl NamespaceName {
-    /// Parses `default`; a leading slash is accepted and dropped.
+    /// Parses a namespace name such as `default`. A leading slash is accepted and dropped.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid) when the name is empty, too long, or has a character that is not allowed.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid) if the name is empty, too long, or has a
+    /// character that is not allowed.
     pub fn parse(text: &str) -> Result<NamespaceName, Fault> {
         let bare = text.strip_prefix('/').unwrap_or(text);
         check_part("namespace", text, bare)?;
         Ok(NamespaceName(bare.into()))
     }
 
-    /// The name, without a slash.
+    /// Returns the namespace name without a leading slash.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -85,10 +87,10 @@ impl NamespaceName {
 pub struct TopicName(Arc<str>);
 
 impl TopicName {
-    /// Parses `/namespace/topic`, where the topic may have more parts.
+    /// Parses `/namespace/topic`, where the topic may have several slash-separated parts.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), saying the expected form and what is wrong with this one.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), stating the expected form and the violation.
     pub fn parse(text: &str) -> Result<TopicName, Fault> {
         check_whole("topic name", text)?;
         let parts =
@@ -102,12 +104,12 @@ impl TopicName {
         Ok(TopicName(text.into()))
     }
 
-    /// The whole name, such as `/namespace/topic`.
+    /// Returns the full name, such as `/namespace/topic`.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The whole name, shared.
+    /// Returns the full name as a shared string, without copying it.
     pub fn shared(&self) -> Arc<str> {
         Arc::clone(&self.0)
     }
@@ -116,24 +118,23 @@ impl TopicName {
         self.0[1..].split_once('/').expect("parsed as two parts or more")
     }
 
-    /// All its parts, the namespace first.
+    /// Returns the slash-separated parts of the name, starting with the namespace.
     pub fn parts(&self) -> impl Iterator<Item = &str> {
         self.0[1..].split('/')
     }
 
-    /// The namespace the topic lives in.
     pub fn namespace(&self) -> NamespaceName {
         NamespaceName(self.split().0.into())
     }
 
-    /// What follows the namespace: one part, or several with slashes between them.
+    /// Returns the topic name without its namespace. The result may contain slashes.
     pub fn topic(&self) -> &str {
         self.split().1
     }
 
-    /// The topic this is a partition of, and the partition's number; `None` for a plain topic.
-    /// Only `-part-<digits>` at the very end counts, so `orders-part-x` and `orders-part-1-dlq`
-    /// are plain topics.
+    /// Splits a partition name into its parent topic and partition index, or returns `None` for any
+    /// other name. Only a final `-part-<digits>` counts, so `orders-part-x` and `orders-part-1-dlq`
+    /// are not partitions.
     pub fn partition(&self) -> Option<(TopicName, u32)> {
         let (base, digits) = self.0.rsplit_once(PARTITION_INFIX)?;
         // `01` would be a second spelling of partition 1, and `+1` parses as a number.
@@ -144,40 +145,41 @@ impl TopicName {
         Some((base, index))
     }
 
-    /// The topic itself, or the topic this is a partition of.
+    /// Returns the topic name without its partition suffix, if it has one.
     pub fn base(&self) -> TopicName {
         self.partition().map_or_else(|| self.clone(), |(base, _)| base)
     }
 
-    /// Partition `index` of this topic.
+    /// Returns the name of partition `index` of this topic.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid) when the longer name no longer fits.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid) if the resulting name is too long.
     pub fn with_partition(&self, index: u32) -> Result<TopicName, Fault> {
         TopicName::parse(&format!("{self}{PARTITION_INFIX}{index}"))
     }
 
-    /// Whether this topic holds the dead letters of another.
+    /// Returns whether the name ends in `-dlq`, which marks a dead-letter topic.
     pub fn is_dead_letter(&self) -> bool {
         self.0.ends_with(DEAD_LETTER_SUFFIX)
     }
 
-    /// The topic whose dead letters this one holds, if its name says so.
+    /// Returns the source topic of a dead-letter topic, by removing the `-dlq` suffix.
     pub fn source_of_dead_letters(&self) -> Option<TopicName> {
         TopicName::parse(self.0.strip_suffix(DEAD_LETTER_SUFFIX)?).ok()
     }
 
-    /// The name that partitions of a topic and their dead letters have in common.
+    /// Returns the name of the topic's placement group: the base name that a topic, its partitions
+    /// and its dead-letter topic have in common.
     #[must_use]
     pub fn company(&self) -> TopicName {
         let base = self.base();
         base.source_of_dead_letters().unwrap_or(base)
     }
 
-    /// Where the dead letters of this topic go: one for a topic and all its partitions.
+    /// Returns the name of this topic's dead-letter topic, which all its partitions share.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid) when the longer name no longer fits.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid) if the resulting name is too long.
     pub fn dead_letter(&self) -> Result<TopicName, Fault> {
         TopicName::parse(&format!("{}{DEAD_LETTER_SUFFIX}", self.base()))
     }
@@ -210,21 +212,20 @@ macro_rules! label {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Takes any text without slashes and control characters, 1 to 255 bytes.
+            /// Parses a name of 1 to 255 bytes without slashes or control characters.
             ///
             /// # Errors
-            /// [`Invalid`](crate::FaultKind::Invalid), saying what is wrong.
+            /// Returns [`Invalid`](crate::FaultKind::Invalid), stating the violation.
             pub fn parse(text: &str) -> Result<$name, Fault> {
                 check_label($what, text)?;
                 Ok($name(text.into()))
             }
 
-            /// The name.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
 
-            /// The name, shared.
+            /// Returns the name as a shared string, without copying it.
             pub fn shared(&self) -> Arc<str> {
                 Arc::clone(&self.0)
             }
@@ -263,27 +264,27 @@ pub(crate) use impl_text;
 impl_text!(NamespaceName);
 impl_text!(TopicName);
 label! {
-    /// A subscription of a topic.
+    /// The name of a subscription on a topic.
     SubscriptionName, "subscription"
 }
 label! {
-    /// A consumer of a subscription. The same name again is the same consumer, come back.
+    /// The name of a consumer. A client that reconnects with the same name is the same consumer.
     ConsumerName, "consumer"
 }
 label! {
-    /// A producer of a topic. The same name again is the same producer, come back.
+    /// The name of a producer. A client that reconnects with the same name is the same producer.
     ProducerName, "producer"
 }
 label! {
-    /// A person or a program that calls.
+    /// The name of an authenticated user or service.
     PrincipalName, "principal"
 }
 label! {
-    /// A role: what somebody may do.
+    /// The name of a role, which is a set of permissions.
     RoleName, "role"
 }
 label! {
-    /// A binding of roles to a principal.
+    /// The id of a binding that grants roles to a principal.
     BindingId, "binding"
 }
 
@@ -315,7 +316,7 @@ mod tests {
         );
         assert_eq!(name.base().as_str(), "/agents/emea.v2/...x/planner");
         assert_eq!(name.dead_letter().expect("fits").as_str(), "/agents/emea.v2/...x/planner-dlq");
-        // What ends a part in the middle means nothing.
+        // The partition and dead-letter suffixes count only at the end of the last part.
         for plain in ["/a/b-part-1/c", "/a-part-1/b", "/a/b-dlq/c"] {
             let name = TopicName::parse(plain).expect(plain);
             assert!(name.partition().is_none() && !name.is_dead_letter(), "{plain}");

@@ -1,96 +1,93 @@
-//! The life of a topic on one broker: a table of states and events.
+//! The state machine for the lifecycle of a topic on one broker.
 //!
 //! | event | transition |
 //! |---|---|
-//! | a call needs it | `Absent` to `Loading` |
-//! | it is loaded; it cannot be | `Loading` to `Serving`; to `Absent` |
-//! | somebody drains it | `Loading`, `Serving` to `Draining` |
-//! | its actor has ended | `Draining` to `Absent` or `Elsewhere` |
-//! | the catalog names another broker | `Absent` to `Elsewhere`; `Loading`, `Serving` to `Draining` |
-//! | the catalog names this broker | `Elsewhere` to `Absent` |
-//! | nobody may use it for a moment; that is over | `Absent` to `Held`; to `Absent` |
+//! | a request needs the topic | `Absent` to `Loading` |
+//! | loading succeeds; fails | `Loading` to `Serving`; to `Absent` |
+//! | a drain is requested | `Loading`, `Serving` to `Draining` |
+//! | the topic's actor exits | `Draining` to `Absent` or `Elsewhere` |
+//! | the catalog assigns another broker | `Absent` to `Elsewhere`; `Loading`, `Serving` to `Draining` |
+//! | the catalog assigns this broker | `Elsewhere` to `Absent` |
+//! | a hold begins; ends | `Absent` to `Held`; to `Absent` |
 //!
-//! What this leaves to others: which broker a topic belongs to is the catalog's word, and loading and
-//! ending actors is the broker's work.
-//!
-//! Law: from `Loading` to the end of `Draining` there is at most one actor, because only `Absent`
-//! begins to load, and only the end of the actor leads back there.
+//! Invariant: a topic has at most one actor. Loading starts only from `Absent`, and the state
+//! returns to `Absent` only once no actor is running.
 
 use crate::ids::NodeId;
 
-/// How a topic stands on one broker.
+/// The lifecycle state of a topic on one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// It is served here, and nobody has needed it yet.
+    /// The topic is assigned to this broker but not loaded.
     Absent,
-    /// Nobody serves it until somebody has decided whether it stays; calls wait.
+    /// The topic is kept unloaded while the broker decides whether to delete it. Requests wait.
     Held,
-    /// Its actor is being made.
+    /// The topic's actor is being created.
     Loading,
-    /// Its actor works.
+    /// The topic's actor is running and handles requests.
     Serving,
-    /// Its actor ends; it does so once the log has answered everything that it wrote.
+    /// The topic's actor is stopping. It exits once all its pending log writes have completed.
     Draining(Drain),
-    /// Another broker serves it.
+    /// The topic is assigned to another broker.
     Elsewhere(NodeId),
 }
 
-/// Why a topic is drained. Of two reasons the later one in this list counts.
+/// The reason for draining a topic. If two reasons apply, the one declared later takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drain {
-    /// Nobody needs it at the moment; the next call loads it again.
+    /// The topic is idle. The next request loads it again.
     Idle,
-    /// An administrator unloads it; the next call loads it again.
+    /// An operator unloaded the topic. The next request loads it again.
     Unload,
-    /// Another broker serves it from now on.
+    /// The topic was reassigned to another broker.
     Move(NodeId),
-    /// It was deleted.
+    /// The topic was deleted.
     Delete,
-    /// The broker stops.
+    /// The broker is shutting down.
     Shutdown,
 }
 
-/// What happens to a topic.
+/// An input to the topic lifecycle state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// A call needs it.
+    /// A request needs the topic to be loaded.
     Needed,
-    /// Nobody shall use it for a moment, if nobody does.
+    /// Prevents the topic from loading until `Release`. Ignored unless the topic is unloaded.
     Hold,
-    /// That moment is over.
+    /// Ends a hold, so that the topic can be loaded again.
     Release,
-    /// Its actor is made.
+    /// The topic's actor was created.
     Loaded,
-    /// Its actor cannot be made.
+    /// Creating the topic's actor failed.
     LoadFailed,
-    /// Its actor shall end.
+    /// The topic's actor must stop.
     Drain(Drain),
-    /// Its actor has ended, and the log has answered everything that it wrote.
+    /// The topic's actor has exited, and all its log writes have completed.
     Ended,
-    /// The catalog says which broker serves it: this one or another.
+    /// The catalog assigned the topic to another broker (`Some`) or to this one (`None`).
     Assigned(Option<NodeId>),
 }
 
-/// What the broker does about an event.
+/// The action that the broker must take after a topic lifecycle event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// Nothing.
     Nothing,
-    /// Make the actor; then comes [`Event::Loaded`] or [`Event::LoadFailed`].
+    /// Create the topic's actor, then report [`LifecycleEvent::Loaded`] or
+    /// [`LifecycleEvent::LoadFailed`].
     Load,
-    /// Start the actor that was made.
+    /// Start the topic actor that was just created.
     Start,
-    /// Hand the call to the actor.
+    /// Pass the request to the topic's actor.
     Serve,
-    /// Let the call wait for the next state.
+    /// Make the request wait until the topic's state changes.
     Wait,
-    /// Refuse the call; the state says why.
+    /// Reject the request. The topic's state gives the reason.
     Refuse,
-    /// Tell the actor to end; then comes [`Event::Ended`].
+    /// Stop the topic's actor, then report [`LifecycleEvent::Ended`].
     Stop,
 }
 
-/// The next state of a topic, and what is to be done.
+/// Returns the next lifecycle state of a topic and the action that the broker must take.
 pub fn step(state: State, event: Event) -> (State, Effect) {
     use Effect::{Load, Nothing, Refuse, Serve, Start, Stop, Wait};
     use State::{Absent, Draining, Elsewhere, Held, Loading, Serving};
@@ -100,20 +97,20 @@ pub fn step(state: State, event: Event) -> (State, Effect) {
 
         (Absent, Event::Hold) => (Held, Nothing),
         (Held, Event::Needed) => (Held, Wait),
-        // Where it was deleted, or the broker stops, nothing is left to decide.
+        // Deletion or shutdown makes the hold unnecessary.
         (Held, Event::Release | Event::Drain(Drain::Delete | Drain::Shutdown)) => (Absent, Nothing),
 
         (Loading, Event::Needed) => (Loading, Wait),
         (Loading, Event::Loaded) => (Serving, Start),
         (Loading, Event::LoadFailed) => (Absent, Nothing),
-        // There is no actor yet that could be told; the one that is being made never starts.
+        // There is no actor to stop yet. The one being created will never be started.
         (Loading, Event::Drain(why)) => (Draining(why), Nothing),
         (Loading, Event::Assigned(Some(node))) => (Draining(Drain::Move(node)), Nothing),
 
         (Serving, Event::Needed) => (Serving, Serve),
         (Serving, Event::Drain(why)) => (Draining(why), Stop),
         (Serving, Event::Assigned(Some(node))) => (Draining(Drain::Move(node)), Stop),
-        // It failed. The next call makes another.
+        // The actor failed. The next request creates a new one.
         (Serving, Event::Ended) => (Absent, Nothing),
 
         (Draining(Drain::Idle | Drain::Unload), Event::Needed) => (state, Wait),
@@ -130,7 +127,7 @@ pub fn step(state: State, event: Event) -> (State, Effect) {
         (Elsewhere(_), Event::Needed) => (state, Refuse),
         (Elsewhere(_), Event::Assigned(node)) => (node.map_or(Absent, Elsewhere), Nothing),
 
-        // News that come late, or of what is so already.
+        // Ignore stale and redundant events.
         (Absent, Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
         | (Loading, Event::Ended)
         | (Serving, Event::Loaded | Event::LoadFailed)
@@ -138,7 +135,7 @@ pub fn step(state: State, event: Event) -> (State, Effect) {
         | (Elsewhere(_), Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
         | (Held, Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
         | (Absent | Held | Loading | Serving, Event::Assigned(None))
-        // It is in use, or somebody else's.
+        // A hold does not apply to a topic that is in use or assigned to another broker.
         | (_, Event::Hold | Event::Release) => (state, Nothing),
     }
 }
@@ -178,7 +175,7 @@ mod tests {
         Event::Assigned(Some(THREE)),
     ];
 
-    /// A state in a few letters.
+    /// Abbreviates a state for the transition table.
     fn short(state: State) -> &'static str {
         match state {
             State::Absent => "absent",
@@ -196,7 +193,8 @@ mod tests {
         }
     }
 
-    /// Every cell: the next state where it is another one, and the effect where there is one.
+    /// Checks the full transition table. A cell shows the next state (`-` if unchanged) and the
+    /// effect, if any.
     #[test]
     fn every_state_takes_every_event() {
         let cell = |state: State, event: Event| {
@@ -227,17 +225,18 @@ mod tests {
         assert_eq!(rows, expected);
     }
 
-    /// Whatever happens in whatever order, an actor is made only where there is none.
+    /// Checks that no sequence of events starts a second actor for a topic.
     #[test]
     fn there_is_one_actor_at_most() {
-        // States that can be reached, each with how many actors there are.
+        // The reachable states, each with its number of running actors.
         let mut reached = vec![(State::Absent, 0_u32)];
         let mut at = 0;
         while let Some(&(state, actors)) = reached.get(at) {
             at += 1;
             for event in EVENTS {
                 let possible = match event {
-                    // An actor is made while nobody works, and ends while one does.
+                    // Loading completes only while no actor runs, and only a running actor can
+                    // exit.
                     Event::Loaded | Event::LoadFailed => actors == 0 && is_making(state),
                     Event::Ended => actors == 1,
                     _ => true,

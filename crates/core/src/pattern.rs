@@ -1,14 +1,12 @@
-//! Patterns: one text that names many topics.
+//! Wildcard patterns for topic names, used by every feature that selects several topics.
 //!
-//! `*` stands for one part, `**` at the end for any number of them, also for none: `/agents/*/inbox`,
-//! `/agents/emea/**` (which is also `/agents/emea` itself), `/**` for every topic. The namespace is a
-//! part like the others. Whatever names topics in bulk speaks this language and no other.
+//! `*` matches one part of a name, and a final `**` matches zero or more parts. Examples:
+//! `/agents/*/inbox`, `/agents/emea/**` (which also matches `/agents/emea`), and `/**` for all
+//! topics. The namespace is matched like any other part. A pattern that could match no topic is
+//! rejected.
 //!
-//! Patterns are ordered: of several that match a topic, the least is the most specific. Read from the
-//! left, the first part in which two differ decides: a name goes before `*`, and `*` before `**`.
-//!
-//! Law: a pattern is well formed and can match some topic; which of two comes first depends on their
-//! texts alone.
+//! Patterns sort from most to least specific. The leftmost differing part decides: a literal name
+//! sorts before `*`, and `*` before `**`.
 
 use crate::fault::Fault;
 use crate::name::{NamespaceName, TopicName, check_part, check_whole, impl_text};
@@ -22,7 +20,7 @@ use std::sync::Arc;
 #[serde(try_from = "String", into = "String")]
 pub struct TopicPattern(Arc<str>);
 
-/// One part of a pattern, the more specific first.
+/// One slash-separated part of a pattern. Variants are ordered from most to least specific.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Part<'a> {
     Name(&'a str),
@@ -31,10 +29,10 @@ enum Part<'a> {
 }
 
 impl TopicPattern {
-    /// Parses `/agents/*/inbox`, `/agents/**` or the name of one topic.
+    /// Parses a pattern such as `/agents/*/inbox` or `/agents/**`, or a literal topic name.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), saying what is wrong and what to write instead.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), stating the problem and the correct form.
     ///
     /// ```
     /// # use danube_core::{TopicName, TopicPattern};
@@ -52,8 +50,8 @@ impl TopicPattern {
         };
         if !parts.contains('/') && parts != "**" {
             return invalid(
-                "matches no topic, as each has a namespace and a name; write `/namespace/**` for all \
-                 topics of a namespace, `/**` for all there are",
+                "matches no topic, because a topic has a namespace and a name; write \
+                 `/namespace/**` for all topics of a namespace, or `/**` for all topics",
             );
         }
         let mut parts = parts.split('/').peekable();
@@ -64,8 +62,8 @@ impl TopicPattern {
                 "**" => return invalid("has `**` before its end; write `*` for each part there"),
                 part if part.contains('*') => {
                     return invalid(
-                        "has a `*` beside other characters; it stands for a whole part: write `*` \
-                         alone between two slashes",
+                        "mixes `*` with other characters; `*` stands for a whole part, so \
+                         write it alone between two slashes",
                     );
                 }
                 part => check_part("pattern", text, part)?,
@@ -74,12 +72,11 @@ impl TopicPattern {
         Ok(TopicPattern(text.into()))
     }
 
-    /// The pattern as it is written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The namespace, if it is the same for all topics that this can match.
+    /// Returns the pattern's namespace, or `None` if its first part is a wildcard.
     pub fn namespace(&self) -> Option<NamespaceName> {
         match self.parts().next() {
             Some(Part::Name(name)) => NamespaceName::parse(name).ok(),
@@ -95,7 +92,6 @@ impl TopicPattern {
         })
     }
 
-    /// Whether `topic` is one of those that this names.
     pub fn matches(&self, topic: &TopicName) -> bool {
         let mut names = topic.parts();
         for part in self.parts() {
@@ -109,7 +105,7 @@ impl TopicPattern {
         names.next().is_none()
     }
 
-    /// The topic, if this can match no other.
+    /// Returns the one topic that this pattern matches, or `None` if it has a wildcard.
     pub fn only(&self) -> Option<TopicName> {
         TopicName::parse(&self.0).ok()
     }
@@ -196,7 +192,8 @@ mod tests {
         assert_eq!(patterns.each_ref().map(TopicPattern::as_str), sorted);
     }
 
-    /// The same by trying every length that `**` could have.
+    /// Matches a pattern by trying every length that `**` could have, as a reference
+    /// implementation.
     fn naive(pattern: &str, topic: &str) -> bool {
         let topic: Vec<&str> = topic.split('/').collect();
         let is_like = |pattern: String| {

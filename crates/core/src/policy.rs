@@ -1,28 +1,27 @@
-//! How a subscription delivers and what it does with failures.
+//! Subscription types and failure policies (ack timeout, redelivery backoff, poison messages).
 //!
-//! [`FailurePolicy::default`] is the broker's fallback for topics without an intent; its numbers
-//! are those of the product's seed.
+//! [`FailurePolicy::default`] is the broker's fallback for topics without an intent.
 
 use crate::fault::Fault;
 use crate::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// What becomes of a message that failed too often.
+/// What to do with a poison message: one that has exhausted its redeliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PoisonPolicy {
-    /// Nothing can fail: the topic is `NonReliable`.
+    /// No poison handling, because a `NonReliable` topic never redelivers.
     None,
-    /// A copy goes to the dead-letter topic, then the cursor moves on.
+    /// Copy the message to the dead-letter topic, then advance the cursor past it.
     DeadLetter,
-    /// Delivery halts on the message (KeyShared: on its key) until somebody settles it.
+    /// Stop delivery at the message (for `KeyShared`, only for its key) until it is acknowledged or
+    /// skipped.
     Block,
-    /// The message counts as done.
+    /// Discard the message, as if it had been acknowledged.
     Drop,
 }
 
 impl PoisonPolicy {
-    /// The stored spelling.
     pub fn as_str(self) -> &'static str {
         match self {
             PoisonPolicy::None => "none",
@@ -33,22 +32,21 @@ impl PoisonPolicy {
     }
 }
 
-/// Who of a subscription's consumers receives a message.
+/// How a subscription distributes messages among its consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SubscriptionType {
-    /// One consumer, everything in order.
+    /// A single consumer receives all messages in order.
     Exclusive,
-    /// All consumers in turn.
+    /// Messages are distributed round-robin among all consumers.
     Shared,
-    /// The longest-attached consumer; the next one when it goes.
+    /// The longest-attached consumer receives all messages. The next one takes over when it leaves.
     Failover,
-    /// The consumer that owns the message's key; one message of a key at a time.
+    /// Each message goes to the consumer that owns its key, with one message per key in flight.
     KeyShared,
 }
 
 impl SubscriptionType {
-    /// The stored spelling.
     pub fn as_str(self) -> &'static str {
         match self {
             SubscriptionType::Exclusive => "exclusive",
@@ -58,10 +56,10 @@ impl SubscriptionType {
         }
     }
 
-    /// Parses a word; case does not matter, and `-` and `_` are skipped.
+    /// Parses a subscription type, ignoring case, `-` and `_`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid) for any other word.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid types.
     pub fn parse(text: &str) -> Result<SubscriptionType, Fault> {
         match text.to_ascii_lowercase().replace(['-', '_'], "").as_str() {
             "exclusive" => Ok(SubscriptionType::Exclusive),
@@ -69,25 +67,25 @@ impl SubscriptionType {
             "failover" => Ok(SubscriptionType::Failover),
             "keyshared" => Ok(SubscriptionType::KeyShared),
             _ => Err(Fault::invalid(format!(
-                "unknown subscription type `{}`; known are exclusive, shared, failover, key_shared",
+                "unknown subscription type `{}`; expected one of exclusive, shared, \
+                 failover, key_shared",
                 text.escape_debug()
             ))),
         }
     }
 }
 
-/// How the delay grows from one re-delivery to the next.
+/// How the delay grows from one redelivery to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Backoff {
-    /// The same delay each time.
+    /// Every redelivery waits for the base delay.
     Fixed,
-    /// Twice the delay each time.
+    /// The delay doubles with each redelivery.
     Exponential,
 }
 
 impl Backoff {
-    /// The stored spelling.
     pub fn as_str(self) -> &'static str {
         match self {
             Backoff::Fixed => "fixed",
@@ -96,40 +94,39 @@ impl Backoff {
     }
 }
 
-/// The document at `/topics/{ns}/{topic}/subscriptions/{sub}/failure_policy`.
+/// How a subscription handles failed deliveries. Exposed at
+/// `/topics/{ns}/{topic}/subscriptions/{sub}/failure_policy`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailurePolicy {
-    /// Re-deliveries allowed: a message is delivered at most one more time than this.
+    /// Maximum number of redeliveries, not counting the first delivery.
     pub max_redelivery_count: u32,
-    /// How long a consumer may hold a message, in milliseconds.
+    /// Time that a consumer has to acknowledge a message, in milliseconds.
     pub ack_timeout_ms: u64,
-    /// Delay before the first re-delivery, in milliseconds.
+    /// Delay before the first redelivery, in milliseconds.
     pub base_redelivery_delay_ms: u64,
-    /// Longest delay before a re-delivery, in milliseconds; it also caps what a client asks for.
+    /// Maximum delay before a redelivery, in milliseconds. It also caps a delay that a client
+    /// requests.
     pub max_redelivery_delay_ms: u64,
-    /// How the delay grows.
     pub backoff_strategy: Backoff,
-    /// Where poison goes under [`PoisonPolicy::DeadLetter`].
+    /// The topic that receives poison messages under [`PoisonPolicy::DeadLetter`].
     #[serde(default)]
     pub dead_letter_topic: Option<TopicName>,
-    /// What becomes of poison.
     pub poison_policy: PoisonPolicy,
 }
 
-/// Where a value of a failure policy comes from.
+/// The origin of one field's value in a subscription's failure policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PolicySource {
-    /// The broker's own default.
+    /// The value is the broker's built-in default.
     Fallback,
-    /// The intent that the topic was made with.
+    /// The value comes from the intent that the topic was created with.
     Intent,
-    /// `set-failure-policy`, and the topic would give another.
+    /// The value was set with `set-failure-policy` and differs from the inherited one.
     Override,
 }
 
 impl PolicySource {
-    /// `fallback`, `intent` or `override`.
     pub fn as_str(self) -> &'static str {
         match self {
             PolicySource::Fallback => "fallback",
@@ -139,7 +136,7 @@ impl PolicySource {
     }
 }
 
-/// Where each value of a failure policy comes from.
+/// The origin (default, intent or override) of each field of a [`FailurePolicy`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are those of FailurePolicy")]
 pub struct PolicySources {
@@ -167,8 +164,9 @@ impl Default for FailurePolicy {
 }
 
 impl FailurePolicy {
-    /// Where the values come from, on a topic whose subscriptions have `inherited` unless somebody
-    /// sets something else; `from_intent` if that has anything of an intent.
+    /// Returns the origin of each field by comparing this policy with `inherited`, the topic's
+    /// default for its subscriptions. `from_intent` says whether `inherited` derives from an
+    /// intent.
     pub fn sources(&self, inherited: &FailurePolicy, from_intent: bool) -> PolicySources {
         let source = |is_same: bool, can_be_intent: bool| match (is_same, can_be_intent) {
             (false, _) => PolicySource::Override,
@@ -196,8 +194,9 @@ impl FailurePolicy {
         }
     }
 
-    /// Delay before the delivery that follows attempt `attempt` (the first delivery is attempt 1),
-    /// in milliseconds. What the client asked for is a floor; `max_redelivery_delay_ms` caps both.
+    /// Returns the redelivery delay in milliseconds after delivery `attempt` (counted from 1)
+    /// failed. A delay requested by the client is a lower bound, and `max_redelivery_delay_ms` caps
+    /// the result.
     pub fn redelivery_delay_ms(&self, attempt: u32, asked_ms: Option<u64>) -> u64 {
         let own = match self.backoff_strategy {
             Backoff::Fixed => self.base_redelivery_delay_ms,
@@ -209,15 +208,15 @@ impl FailurePolicy {
         own.max(asked_ms.unwrap_or(0)).min(self.max_redelivery_delay_ms)
     }
 
-    /// Whether a message that failed at attempt `attempt` has no re-delivery left.
+    /// Returns whether a message that failed on delivery `attempt` has no redeliveries left.
     pub fn is_exhausted(&self, attempt: u32) -> bool {
         attempt > self.max_redelivery_count
     }
 
-    /// Checks that the fields fit together.
+    /// Checks that the fields of the policy are consistent.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), naming the field.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), naming the offending field.
     pub fn check(&self) -> Result<(), Fault> {
         if self.ack_timeout_ms == 0 {
             return Err(Fault::invalid("ack_timeout_ms is 0; every delivery would fail at once"));

@@ -1,27 +1,24 @@
-//! A place in a topic, as people spell it: `earliest`, `latest`, `offset:N`, `time:RFC3339`.
+//! Parses and formats a position in a topic: `earliest`, `latest`, `offset:N` or `time:RFC3339`.
 //!
-//! Every command and every call that takes a place takes these words. What is left to others: which
-//! offset a time means, since only the log knows.
-//!
-//! Law: one spelling, read here and nowhere else. A time always says its zone, so that it means
-//! the same moment to everybody.
+//! All commands and RPCs use this syntax. A time must include its time zone, so that it is
+//! unambiguous. The log resolves a time to an offset.
 
 use crate::fault::Fault;
 use crate::ids::{Offset, WallMs};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A place in a topic.
+/// A position in a topic, such as the start of a subscription or the target of a seek.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Position {
-    /// The first message that is still kept.
+    /// The oldest retained message.
     Earliest,
-    /// After the last message.
+    /// The end of the topic, after its last message.
     Latest,
-    /// The message of this offset.
+    /// The message at this offset.
     Offset(Offset),
-    /// The first message that came at this time or later, by the broker's clock.
+    /// The first message received at or after this time, by the broker's clock.
     Time(WallMs),
 }
 
@@ -36,12 +33,13 @@ impl Position {
     /// ```
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), saying what is wrong and what can be said.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), stating the problem and the accepted forms.
     pub fn parse(text: &str) -> Result<Position, Fault> {
         let malformed = |what: &str| {
             Fault::invalid(format!(
-                "position `{}` {what}; say earliest, latest, offset:N, or a time with its zone \
-                 such as time:2026-11-30T12:00:00Z or time:2026-11-30T13:00:00.250+01:00",
+                "position `{}` {what}; use earliest, latest, offset:N, or a time with its \
+                 zone such as time:2026-11-30T12:00:00Z or \
+                 time:2026-11-30T13:00:00.250+01:00",
                 text.escape_debug()
             ))
         };
@@ -51,11 +49,11 @@ impl Position {
             Some(("offset", number)) => {
                 let offset = digits(number.as_bytes()).and_then(|()| number.parse().ok());
                 offset.map(|n| Position::Offset(Offset(n))).ok_or_else(|| {
-                    malformed("has no number of 0 to 18446744073709551615 after `offset:`")
+                    malformed("has no number from 0 to 18446744073709551615 after `offset:`")
                 })
             }
             Some(("time", time)) => rfc3339(time).map(Position::Time).map_err(malformed),
-            _ => Err(malformed("is not a place in a topic")),
+            _ => Err(malformed("is not recognized")),
         }
     }
 }
@@ -93,7 +91,7 @@ impl std::str::FromStr for Position {
     }
 }
 
-/// Shows a time as RFC 3339 has it, in UTC, to the millisecond.
+/// Formats a time as RFC 3339, in UTC with millisecond precision.
 #[derive(Debug, Clone, Copy)]
 pub struct Rfc3339(pub WallMs);
 
@@ -113,7 +111,7 @@ impl std::str::FromStr for Rfc3339 {
     fn from_str(text: &str) -> Result<Rfc3339, Fault> {
         rfc3339(text).map(Rfc3339).map_err(|what| {
             Fault::invalid(format!(
-                "`{}` {what}; say a time with its zone, such as 2026-11-30T12:00:00Z",
+                "`{}` {what}; use a time with its zone, such as 2026-11-30T12:00:00Z",
                 text.escape_debug()
             ))
         })
@@ -124,12 +122,12 @@ fn digits(text: &[u8]) -> Option<()> {
     (!text.is_empty() && text.iter().all(u8::is_ascii_digit)).then_some(())
 }
 
-/// Milliseconds since 1970 of a time such as `2026-11-30T12:00:00.5+01:00`; what is finer than a
-/// millisecond is cut off. The error says what is wrong.
+/// Parses a time such as `2026-11-30T12:00:00.5+01:00` into Unix milliseconds, truncating finer
+/// digits. The error text completes a sentence about the input.
 fn rfc3339(text: &str) -> Result<WallMs, &'static str> {
     let bytes = text.as_bytes();
     let number = |at: usize, len: usize| -> Result<i64, &'static str> {
-        let field = bytes.get(at..at + len).ok_or("has too short a time")?;
+        let field = bytes.get(at..at + len).ok_or("has a timestamp that is too short")?;
         digits(field).ok_or("has no time of the form YYYY-MM-DDTHH:MM:SS")?;
         Ok(field.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0')))
     };
@@ -143,14 +141,14 @@ fn rfc3339(text: &str) -> Result<WallMs, &'static str> {
     if !separated {
         return Err("has no time of the form YYYY-MM-DDTHH:MM:SS");
     }
-    // A leap second counts as the first of the next minute.
+    // A leap second counts as the first second of the next minute.
     let in_range = (1..=12).contains(&month)
         && (1..=days_in(year, month)).contains(&day)
         && hour < 24
         && minute < 60
         && second <= 60;
     if !in_range {
-        return Err("has a time that no clock or calendar shows");
+        return Err("has a date or time field that is out of range");
     }
     let (millis, zone) = fraction(&bytes[19..])?;
     let seconds = (days(year, month, day) * 86_400) + hour * 3_600 + minute * 60 + second;
@@ -158,18 +156,19 @@ fn rfc3339(text: &str) -> Result<WallMs, &'static str> {
     u64::try_from(ms).map(WallMs).map_err(|_| "has a time before 1970")
 }
 
-/// The milliseconds of `.250…`, if it is there, and what follows.
+/// Parses an optional fraction of a second, such as `.250`. Returns its milliseconds and the
+/// remaining input.
 fn fraction(rest: &[u8]) -> Result<(i64, &[u8]), &'static str> {
     let Some((b'.', rest)) = rest.split_first() else { return Ok((0, rest)) };
     let len = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     if len == 0 {
-        return Err("has a point without a fraction of a second");
+        return Err("has a decimal point without digits after it");
     }
     let digit = |index: usize| rest[..len].get(index).map_or(0, |digit| i64::from(digit - b'0'));
     Ok((digit(0) * 100 + digit(1) * 10 + digit(2), &rest[len..]))
 }
 
-/// Seconds by which a zone's clocks are ahead of UTC.
+/// Parses a time zone (`Z` or `+01:00`) into seconds ahead of UTC.
 fn offset_seconds(zone: &[u8]) -> Result<i64, &'static str> {
     match zone {
         [b'Z' | b'z'] => Ok(0),
@@ -183,7 +182,7 @@ fn offset_seconds(zone: &[u8]) -> Result<i64, &'static str> {
             let ahead = hours * 3_600 + minutes * 60;
             Ok(if *sign == b'-' { -ahead } else { ahead })
         }
-        _ => Err("has a time without its zone, Z or such as +01:00"),
+        _ => Err("has a time without its zone (Z, or an offset such as +01:00)"),
     }
 }
 
@@ -200,8 +199,8 @@ fn days_in(year: i64, month: i64) -> i64 {
     }
 }
 
-/// Days from 1970-01-01 to a date of the Gregorian calendar. Years count from March here, so that
-/// the leap day is the last.
+/// Returns the days from 1970-01-01 to a Gregorian date. The calculation starts years in March, so
+/// that the leap day comes last.
 fn days(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
@@ -210,7 +209,8 @@ fn days(year: i64, month: i64, day: i64) -> i64 {
     era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
 }
 
-/// The date that is `days` after 1970-01-01: the way back of [`days`].
+/// Returns the year, month and day that lie `days` after 1970-01-01. The inverse of
+/// [`days_from_civil`].
 fn civil(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
     let (era, of_era) = (days / 146_097, days % 146_097);
@@ -256,11 +256,11 @@ mod tests {
     #[test]
     fn what_cannot_be_meant_is_refused_with_the_reason() {
         for (text, why) in [
-            ("", "is not a place"),
-            ("Earliest", "is not a place"),
-            ("7", "is not a place"),
-            ("offset", "is not a place"),
-            ("latest:1", "is not a place"),
+            ("", "is not recognized"),
+            ("Earliest", "is not recognized"),
+            ("7", "is not recognized"),
+            ("offset", "is not recognized"),
+            ("latest:1", "is not recognized"),
             ("offset:", "no number"),
             ("offset:-1", "no number"),
             ("offset:+1", "no number"),
@@ -279,12 +279,12 @@ mod tests {
             ("time:2026/11/30T12:00:00Z", "no time of the form"),
             ("time:20261130T120000Z0000", "no time of the form"),
             ("time:+026-11-30T12:00:00Z", "no time of the form"),
-            ("time:2026-13-01T00:00:00Z", "no clock or calendar"),
-            ("time:2026-00-01T00:00:00Z", "no clock or calendar"),
-            ("time:2025-02-29T00:00:00Z", "no clock or calendar"),
-            ("time:2100-02-29T00:00:00Z", "no clock or calendar"),
-            ("time:2026-11-31T00:00:00Z", "no clock or calendar"),
-            ("time:2026-11-30T24:00:00Z", "no clock or calendar"),
+            ("time:2026-13-01T00:00:00Z", "out of range"),
+            ("time:2026-00-01T00:00:00Z", "out of range"),
+            ("time:2025-02-29T00:00:00Z", "out of range"),
+            ("time:2100-02-29T00:00:00Z", "out of range"),
+            ("time:2026-11-31T00:00:00Z", "out of range"),
+            ("time:2026-11-30T24:00:00Z", "out of range"),
             ("time:1969-12-31T23:59:59Z", "before 1970"),
             ("time:2026-11-30T12:00:0\u{e9}Z", "no time of the form"),
         ] {

@@ -1,21 +1,23 @@
-//! Asking the processor for memory before it is needed.
+//! CPU cache prefetching.
 //!
-//! With many queues each message finds the state of its topic outside the caches, and waits for its parts one after the other.
-//! Asked for together, they arrive together.
+//! With many queues, a topic's state is usually not in the CPU cache when a message arrives.
+//! Prefetching all its parts at once overlaps the cache misses.
 //!
-//! Law: all of this is a hint. No address is ever read, so one that is out of date costs time and nothing else.
+//! Invariant: addresses are only hints and are never dereferenced, so a stale address costs time
+//! but is safe.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Bytes that a processor fetches at once.
+/// Size of a CPU cache line, in bytes.
 const LINE: usize = 64;
-/// Bytes before what an [`Arc`] has: its counts.
+/// Size of the reference counts that precede the value in an [`Arc`] allocation.
 const COUNTS_LEN: usize = 2 * size_of::<usize>();
-/// Items at the begin of a list that are worth asking for.
+/// Maximum number of list items to prefetch.
 const ITEMS_MAX: usize = 2;
 
-/// Some lines of memory: the address of the first, and in its low bits how many.
+/// A range of CPU cache lines, packed as the address of the first line with the line count in its
+/// low bits.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lines(usize);
 
@@ -25,39 +27,40 @@ impl Lines {
         Lines(address - address % LINE + count.min(LINE - 1))
     }
 
-    /// Those of `value` itself, without what it points to.
+    /// Returns the cache lines of `value` itself, excluding any memory that it points to.
     pub fn of<T: ?Sized>(value: &T) -> Lines {
         Lines::new(std::ptr::from_ref(value).addr(), size_of_val(value))
     }
 
-    /// That of an address.
+    /// Returns the cache line that contains `address`.
     pub fn at(address: *const ()) -> Lines {
         Lines::new(address.addr(), 1)
     }
 
-    /// The same with the counts, which a clone changes.
+    /// Returns the cache lines of an `Arc`'s value and of its reference counts, which cloning
+    /// writes to.
     pub fn shared<T: ?Sized>(value: &Arc<T>) -> Lines {
         let address = Arc::as_ptr(value).addr().wrapping_sub(COUNTS_LEN);
         Lines::new(address, COUNTS_LEN + size_of_val(&**value))
     }
 
-    /// The counts alone.
+    /// Returns the cache lines of an `Arc`'s reference counts only.
     pub fn counts<T: ?Sized>(value: &Arc<T>) -> Lines {
         Lines::new(Arc::as_ptr(value).addr().wrapping_sub(COUNTS_LEN), COUNTS_LEN)
     }
 
-    /// Those of the first items of a list, or of the room for them.
+    /// Returns the cache lines at the start of a vector's buffer.
     pub fn list<T>(list: &Vec<T>) -> Lines {
         Lines::new(list.as_ptr().addr(), size_of::<T>() * list.capacity().min(ITEMS_MAX))
     }
 
-    /// Those of the last item of a queue, and of the room behind it.
+    /// Returns the cache lines of a queue's last item and of the slot after it.
     pub fn end<T>(queue: &VecDeque<T>) -> Lines {
         let last = queue.back().map_or(queue.as_slices().0.as_ptr(), std::ptr::from_ref);
         Lines::new(last.addr(), size_of::<T>() * queue.capacity().min(ITEMS_MAX))
     }
 
-    /// Asks for them, to be written to.
+    /// Prefetches the cache lines for writing.
     #[inline]
     pub fn prefetch(self) {
         let first = std::ptr::without_provenance::<u8>(self.0 - self.0 % LINE);
@@ -67,7 +70,8 @@ impl Lines {
     }
 }
 
-/// Where some work finds its state: up to `N` places. It is noted once, so that no pointer has to be followed to ask for all of it.
+/// Up to `N` memory ranges that an operation touches. They are recorded once, so that they can all
+/// be prefetched without following pointers.
 #[derive(Debug, Clone, Copy)]
 pub struct Footprint<const N: usize = 6>([Lines; N]);
 
@@ -85,7 +89,7 @@ impl<const N: usize> FromIterator<Lines> for Footprint<N> {
 }
 
 impl<const N: usize> Footprint<N> {
-    /// Asks for all of it.
+    /// Prefetches all recorded memory ranges for writing.
     #[inline]
     pub fn prefetch(&self) {
         self.0.iter().for_each(|lines| lines.prefetch());

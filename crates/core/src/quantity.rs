@@ -1,11 +1,12 @@
-//! Durations and sizes as people write them.
+//! Parsers for human-readable durations and sizes.
 
 use crate::fault::Fault;
 
-/// Milliseconds of `7d`, `12h`, `30m`, `45s`, `500ms`; `forever` is 0.
+/// Parses a duration such as `7d`, `12h`, `30m`, `45s` or `500ms` into milliseconds. `forever` is
+/// 0.
 ///
 /// # Errors
-/// [`Invalid`](crate::FaultKind::Invalid), saying how durations are written.
+/// Returns [`Invalid`](crate::FaultKind::Invalid), with examples of the syntax.
 pub fn duration_ms(text: &str) -> Result<u64, Fault> {
     const UNITS: [(&str, u64); 5] =
         [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
@@ -20,25 +21,26 @@ pub fn duration_ms(text: &str) -> Result<u64, Fault> {
     })
 }
 
-/// Seconds of `8760h`, `30d`, `4w`; a bare number is seconds.
+/// Parses a positive lifetime such as `8760h`, `30d` or `4w` into seconds. A bare number is
+/// seconds.
 ///
 /// # Errors
-/// [`Invalid`](crate::FaultKind::Invalid), saying how they are written.
+/// Returns [`Invalid`](crate::FaultKind::Invalid), with examples of the syntax.
 pub fn lifetime_s(text: &str) -> Result<u64, Fault> {
     const UNITS: [(&str, u64); 6] =
         [("", 1), ("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("w", 604_800)];
     parse(text, &UNITS).filter(|seconds| *seconds > 0).ok_or_else(|| {
         Fault::invalid(format!(
-            "`{}` is not how long something is good; write for example 30m, 24h, 30d or 4w",
+            "`{}` is not a valid lifetime; write for example 30m, 24h, 30d or 4w",
             text.escape_debug()
         ))
     })
 }
 
-/// Bytes of `10GiB`, `500MB`, `1024`; `unlimited` is 0.
+/// Parses a size such as `10GiB`, `500MB` or `1024` into bytes. `unlimited` is 0.
 ///
 /// # Errors
-/// [`Invalid`](crate::FaultKind::Invalid), saying how sizes are written.
+/// Returns [`Invalid`](crate::FaultKind::Invalid), with examples of the syntax.
 pub fn size(text: &str) -> Result<u64, Fault> {
     const UNITS: [(&str, u64); 9] = [
         ("KiB", 1 << 10),

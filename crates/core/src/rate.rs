@@ -1,28 +1,26 @@
-//! So many things per second, and a second's worth at once.
-//!
-//! Law: it takes the time as an argument, so a test of an hour takes a microsecond.
+//! A token bucket rate limiter that takes the current time as an argument.
 
 use crate::ids::Tick;
 
-/// A limit of things per second. What was not used is saved up, for one second at most; what is
-/// taken at once may overdraw it, and then the next one waits longer.
+/// A token bucket that holds at most one second's worth of tokens. A large request may overdraw the
+/// bucket, and the next request then waits longer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RateLimit {
-    /// 0 is no limit.
+    /// Tokens added per second; 0 means unlimited.
     per_second: u32,
-    /// Thousandths of things that may go; below 0 after an overdraft.
+    /// Available tokens, in thousandths. Negative after an overdraft.
     credit: i64,
-    /// When that was so.
+    /// When `credit` was last refilled.
     at: Option<Tick>,
 }
 
 impl RateLimit {
-    /// A limit of `per_second`; 0 is none.
+    /// Creates a full bucket with a rate of `per_second`; 0 means unlimited.
     pub fn new(per_second: u32) -> RateLimit {
         RateLimit { per_second, credit: i64::from(per_second) * 1000, at: None }
     }
 
-    /// Sets another limit; an overdraft stays.
+    /// Changes the rate. An existing overdraft must still be paid back.
     pub fn set(&mut self, per_second: u32) {
         if self.per_second == 0 {
             *self = RateLimit::new(per_second);
@@ -31,12 +29,12 @@ impl RateLimit {
         self.credit = self.credit.min(i64::from(per_second) * 1000);
     }
 
-    /// Whether there is a limit at all.
     pub fn is_limited(&self) -> bool {
         self.per_second > 0
     }
 
-    /// How many milliseconds from `now` on the next one has to wait; 0 when it may go.
+    /// Refills the bucket and returns the milliseconds until a request is allowed, or 0 if it is
+    /// allowed now.
     pub fn wait_ms(&mut self, now: Tick) -> u64 {
         if self.per_second == 0 {
             return 0;
@@ -49,11 +47,11 @@ impl RateLimit {
         if self.credit > 0 {
             return 0;
         }
-        // Until the credit is above 0 again.
+        // The time until the credit is positive again.
         u64::try_from((-self.credit) / rate + 1).unwrap_or(1)
     }
 
-    /// Takes `count`, whether or not there is credit for all of it.
+    /// Consumes `count` tokens, overdrawing the bucket if necessary.
     pub fn take(&mut self, count: u64) {
         if self.per_second > 0 {
             let cost = i64::try_from(count).unwrap_or(i64::MAX).saturating_mul(1000);

@@ -1,15 +1,15 @@
-//! How long a topic keeps its messages.
+//! Retention policies and their defaults for each intent. The log enforces them.
 //!
-//! What each intent keeps by default is decided here; the log carries it out. A message that a
-//! subscription has not finished stays, whatever its age, unless the policy says otherwise.
+//! A message that a subscription has not finished is kept regardless of its age, unless the policy
+//! sets `past_unfinished`.
 //!
-//! | topic | finished messages | age | size |
+//! | topic | finished messages | age limit | size limit |
 //! |---|---|---|---|
-//! | `task_queue` | may go at once | | |
-//! | `task_queue` with trees of tasks | stay | 1 hour | 512 MiB |
-//! | dead letters of any topic | stay | 30 days | |
-//! | `event_stream`, no intent | stay | 7 days | 10 GiB |
-//! | `audit_log` | stay | | |
+//! | `task_queue` | may be deleted at once | | |
+//! | `task_queue` with task trees | kept | 1 hour | 512 MiB |
+//! | any dead-letter topic | kept | 30 days | |
+//! | `event_stream`, no intent | kept | 7 days | 10 GiB |
+//! | `audit_log` | kept | | |
 //! | `realtime` | never stored | | |
 
 use crate::intent::{Intent, StreamSettings};
@@ -19,26 +19,28 @@ use serde::{Deserialize, Serialize};
 const HOUR_MS: u64 = 60 * 60 * 1000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// What a topic keeps. Whichever limit is reached first counts.
+/// The retention policy of a topic. Whichever limit is reached first applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Retention {
-    /// Age from which on messages may go, in milliseconds since they were published.
+    /// Age at which a message may be deleted, in milliseconds since it was published.
     pub time_ms: Option<u64>,
-    /// Size of the topic above which its oldest messages may go, in bytes as stored.
+    /// Stored size of the topic, in bytes, above which its oldest messages may be deleted.
     pub bytes: Option<u64>,
-    /// Messages that every subscription has finished may go at once. A topic without any
-    /// subscription keeps them.
+    /// Whether a message may be deleted as soon as every subscription has finished it. A topic
+    /// without subscriptions keeps its messages.
     pub drop_finished: bool,
-    /// Age and size count even for messages that a subscription has not finished.
+    /// Whether the age and size limits also delete messages that a subscription has not finished.
     pub past_unfinished: bool,
 }
 
 impl Retention {
-    /// Everything, for ever.
+    /// A policy that never deletes messages.
     pub const FOREVER: Retention =
         Retention { time_ms: None, bytes: None, drop_finished: false, past_unfinished: false };
 
-    /// The same for a topic that may have trees of tasks, which show their finished tasks only as long as these are kept.
+    /// Adjusts the policy for a topic with task trees, whose finished tasks are visible only while
+    /// retained. Replaces `drop_finished` with age and size limits (1 hour and 512 MiB unless
+    /// already set).
     #[must_use]
     pub fn with_trees(self, has_trees: bool) -> Retention {
         if !(has_trees && self.drop_finished) {
@@ -48,7 +50,7 @@ impl Retention {
         Retention { time_ms, bytes, drop_finished: false, ..self }
     }
 
-    /// What `topic` keeps by default, given its stored intent document.
+    /// Returns the default retention of `topic`, based on its intent.
     pub fn by_default(topic: &TopicName, settings: Option<&StreamSettings>) -> Retention {
         if topic.is_dead_letter() {
             return Retention { time_ms: Some(30 * DAY_MS), ..Retention::FOREVER };

@@ -1,10 +1,8 @@
-//! The words of the schema registry: types, compatibility, levels, validation, subjects.
+//! Basic types of the schema registry: subjects, schema types, compatibility modes and validation
+//! policies.
 //!
-//! What a schema says and whether two of them agree is left to the crate `schema`; which versions a
-//! subject has is in the catalog.
-//!
-//! Law: the wire's spellings are read without regard to case, and only the lower-case one is
-//! written.
+//! Enum values are parsed case-insensitively and always written in lower case. Schema parsing and
+//! compatibility checks are in `danube-schema`, and the versions of a subject are in the catalog.
 
 use crate::fault::Fault;
 use serde::{Deserialize, Serialize};
@@ -13,21 +11,21 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Longest name of a subject, in bytes.
+/// Maximum length of a schema subject name, in bytes.
 pub const SUBJECT_LEN_MAX: usize = 255;
 
-/// What a schema registers under, such as `order-events`, `com.acme.Address` or
-/// `https://acme.example/address.json`. A definition that refers to another names its subject.
+/// The name under which schema versions are registered, such as `order-events`, `com.acme.Address`
+/// or `https://acme.example/address.json`. One schema references another by its subject.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SubjectName(Arc<str>);
 
 impl SubjectName {
-    /// Takes any text of 1 to [`SUBJECT_LEN_MAX`] bytes without control characters and without
-    /// white space at its ends.
+    /// Parses a subject name: 1 to [`SUBJECT_LEN_MAX`] bytes without control characters or
+    /// surrounding whitespace.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), saying what is wrong.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), stating the violation.
     pub fn parse(text: &str) -> Result<SubjectName, Fault> {
         let refused = |why: String| {
             let shown: String = text.chars().take(64).flat_map(char::escape_debug).collect();
@@ -51,7 +49,6 @@ impl SubjectName {
         }
     }
 
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -77,14 +74,14 @@ impl From<SubjectName> for String {
     }
 }
 
-/// So that a map can be asked by text; the order is that of the text.
+/// Allows map lookups by `&str`. Subject names sort in the same order as their text.
 impl Borrow<str> for SubjectName {
     fn borrow(&self) -> &str {
         &self.0
     }
 }
 
-/// The refusal of a word that is none of `choices`.
+/// Builds the error for a value that is not one of `choices`.
 fn unknown(what: &str, got: &str, choices: &str) -> Fault {
     let got: String = got.chars().take(64).flat_map(char::escape_debug).collect();
     Fault::invalid(format!("{what} `{got}` is unknown; use {choices}"))
@@ -94,11 +91,12 @@ fn normalised(text: &str) -> String {
     text.trim().to_ascii_lowercase().replace('-', "_")
 }
 
-/// Words of the wire: spelling out, spelling in, and display.
+/// Implements `as_str`, `Display` and `FromStr` for an enum, given each variant's spelling and
+/// aliases.
 macro_rules! words {
     ($name:ident, $what:literal, $choices:literal, $($variant:ident = $word:literal $(| $alias:literal)*),+) => {
         impl $name {
-            /// The lower-case spelling that goes out on the wire.
+            /// Returns the canonical lower-case spelling used in the API.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $($name::$variant => $word),+
@@ -115,7 +113,7 @@ macro_rules! words {
         impl FromStr for $name {
             type Err = Fault;
 
-            /// Reads any spelling, without regard to case and with `-` as `_`.
+            /// Parses the canonical spelling or an alias, ignoring case and treating `-` as `_`.
             fn from_str(text: &str) -> Result<$name, Fault> {
                 match normalised(text).as_str() {
                     $($word $(| $alias)* => Ok($name::$variant),)+
@@ -126,7 +124,7 @@ macro_rules! words {
     };
 }
 
-/// What language a definition is written in, or which plain payload it stands for.
+/// The schema language of a definition, or a primitive payload type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SchemaType {
@@ -136,11 +134,11 @@ pub enum SchemaType {
     JsonSchema,
     /// A `.proto` file.
     Protobuf,
-    /// UTF-8 text; the definition says nothing.
+    /// The payload is UTF-8 text. The schema definition is ignored.
     String,
-    /// Four or eight bytes; the definition says nothing.
+    /// The payload is a number of four or eight bytes. The schema definition is ignored.
     Number,
-    /// Anything; the definition says nothing.
+    /// The payload is arbitrary bytes. The schema definition is ignored.
     Bytes,
 }
 
@@ -156,18 +154,18 @@ words!(
     Bytes = "bytes"
 );
 
-/// What a subject promises about its versions.
+/// The compatibility that a new schema version must have with the existing versions of its subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Compatibility {
-    /// Nothing.
+    /// New schema versions are not checked for compatibility.
     None,
-    /// Whoever has the new schema can read everything written before.
+    /// A reader with the new schema can read data written with any earlier version.
     #[default]
     Backward,
-    /// Whoever has any existing version can read what is written from now on.
+    /// A reader with any earlier version can read data written with the new schema.
     Forward,
-    /// Both.
+    /// A new schema version must be both backward and forward compatible.
     Full,
 }
 
@@ -181,15 +179,17 @@ words!(
     Full = "full"
 );
 
-/// How open objects of JSON Schema are compared.
+/// How strictly the compatibility check treats JSON Schema objects that allow additional
+/// properties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JsonLevel {
-    /// Names that only the reader declares are taken as unused by a writer that leaves its objects
-    /// open. Adding or dropping an optional property is then compatible.
+    /// Assumes that a writer does not use properties that only the reader declares, even if its
+    /// schema allows additional properties. Adding or removing an optional property is then
+    /// compatible.
     #[default]
     Lenient,
-    /// Pure set inclusion.
+    /// Every document that the writer's schema allows must be valid under the reader's schema.
     Strict,
 }
 
@@ -201,40 +201,39 @@ words!(
     Strict = "strict"
 );
 
-/// What of a Protobuf schema other people depend on.
+/// Which encodings the compatibility check of a Protobuf schema protects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProtobufLevel {
-    /// The binary encoding: numbers and types.
+    /// Checks the binary encoding only: field numbers and types.
     #[default]
     Wire,
-    /// The JSON encoding too: names of fields and of enum values.
+    /// Also checks the JSON encoding: the names of fields and enum values.
     Json,
 }
 
 words!(ProtobufLevel, "level for Protobuf", "wire or json", Wire = "wire", Json = "json");
 
-/// The named levels of a subject, for the languages that have some.
+/// A subject's strictness settings for compatibility checks, one for each schema language that has
+/// any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Levels {
-    /// For JSON Schema.
     #[serde(default)]
     pub json: JsonLevel,
-    /// For Protobuf.
     #[serde(default)]
     pub protobuf: ProtobufLevel,
 }
 
-/// What a topic does with a message that does not fit its subject.
+/// What a topic does with a published message that does not conform to its schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ValidationPolicy {
-    /// It takes the message and looks at nothing.
+    /// Accept messages without validating them.
     None,
-    /// It takes the message, counts it and says so in the log.
+    /// Accept an invalid message, but count it and log a warning.
     #[default]
     Warn,
-    /// It refuses the message.
+    /// Reject an invalid message.
     Enforce,
 }
 

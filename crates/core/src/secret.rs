@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use std::borrow::Cow;
 use std::fmt;
 
-/// Stands for a secret in any output.
+/// Placeholder that replaces a secret in output.
 pub const REDACTED: &str = "<redacted>";
 
 /// A key, password or token. It has no `Display`, and `Debug` hides it. `Serialize` writes the
@@ -37,12 +37,12 @@ impl<'de> Deserialize<'de> for Secret {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> {
         // serde's own error would quote the value.
         let text = String::deserialize(deserializer);
-        text.map(Secret).map_err(|_| D::Error::custom("this is no text; put it in quotes"))
+        text.map(Secret).map_err(|_| D::Error::custom("expected a string; put the value in quotes"))
     }
 }
 
-/// Redacts the user, the password and the query of one address, which need not be well formed or
-/// have a scheme. The query goes as a whole because any parameter may be a signature.
+/// Redacts the user, password and query of a URL, which need not be well formed or have a scheme.
+/// The whole query is removed, because any parameter may be a signature.
 pub fn redact_url(url: &str) -> String {
     let is_scheme = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || c == '+');
     let start = url.find("://").filter(|at| is_scheme(&url[..*at])).map_or(0, |at| at + 3);

@@ -1,13 +1,12 @@
-//! What a topic remembers of its producers, so that a message sent twice is stored once.
+//! Idempotent publishing: tracks producer sequence numbers, so that a resent message is stored
+//! once.
 //!
-//! A producer numbers its messages from 1, in order. The log asks [`Sequences::admit`] when it
-//! gives a batch its place, tells [`Sequences::stored`] when the batch is as durable as its topic
-//! promises, and [`Sequences::take_back`] when a write failed. What is left to others: persisting
-//! it, and what a refusal means on a wire.
+//! A producer numbers its messages consecutively from 1. The log calls [`ProducerSequences::admit`]
+//! before it appends a batch, [`ProducerSequences::mark_stored`] once the batch is as durable as
+//! its topic requires, and [`ProducerSequences::roll_back`] after a failed write.
 //!
-//! Law: of the batches admitted for one producer, each goes on exactly where the stored ones end,
-//! so that nothing is stored twice, skipped or reordered, however often a client sends it and
-//! however many streams it had.
+//! Invariant: each admitted batch directly follows the producer's previous one, so no message is
+//! duplicated, skipped or reordered across retries and reconnects.
 
 use crate::ids::{Offset, ProducerId};
 use crate::prefetch::Lines;
@@ -15,56 +14,55 @@ use crate::small_map::SmallMap;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// Producers remembered per topic. Beyond it the one that was silent longest is forgotten, and
-/// has to open again.
+/// Maximum number of producers tracked per topic. Beyond it, the least recently used producer is
+/// evicted and must be opened again.
 pub const PRODUCERS_MAX: usize = 10_000;
-/// Runs of sequences remembered per producer, and so the most batches that a client may have
-/// unanswered: the answer to any of them can be repeated.
+/// Maximum number of sequence ranges kept per producer. It also limits a client's unacknowledged
+/// batches, because the offsets of each must be available if it is resent.
 pub const RUNS_MAX: usize = 64;
 
-/// Where a batch comes from.
+/// The producer identity and sequence numbers that accompany a published batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
-    /// Who sends it.
     pub producer: ProducerId,
-    /// The producer's epoch, from [`Sequences::open`].
+    /// The producer's epoch, from [`ProducerSequences::open`].
     pub epoch: u32,
-    /// Sequence number of the message before it that is to be stored: one less than
-    /// `first_sequence`, or lower when the messages between were refused for good.
+    /// Sequence number of the preceding message that must be stored first. It is
+    /// `first_sequence - 1`, or lower if the messages in between were permanently rejected.
     pub after: u64,
-    /// Sequence number of its first message.
+    /// Sequence number of the batch's first message.
     pub first_sequence: u64,
 }
 
-/// What becomes of a batch.
+/// The result of checking a batch's sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// It goes on where the stored ones end: write it.
+    /// The batch directly follows the producer's previous one and must be written.
     Append,
-    /// It was stored before, from this offset on.
+    /// The batch is a duplicate, and is already stored starting at this offset.
     Duplicate(Offset),
-    /// It must not be written.
+    /// The batch is rejected and must not be written.
     Refused(SequenceRefusal),
 }
 
-/// Why a batch must not be written.
+/// The reason why the sequence check rejected a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SequenceRefusal {
-    /// The producer was opened again since, and has this epoch now.
+    /// The producer was reopened by another stream, so the batch's epoch is stale.
     Fenced {
-        /// The epoch that holds.
+        /// The producer's current epoch.
         epoch: u32,
     },
-    /// The topic does not remember the producer; it has to open again.
+    /// The topic has no state for the producer, which must be opened again.
     Unknown,
-    /// Messages before it are missing, or part of it is stored already.
+    /// Messages before the batch are missing, or the batch partly overlaps stored messages.
     OutOfOrder {
-        /// The last sequence number that is stored.
+        /// The producer's last stored sequence number.
         last: u64,
     },
-    /// All of it was stored so long ago that its offsets are forgotten.
+    /// The batch is a duplicate, but is too old for its offsets to be known.
     Forgotten {
-        /// The last sequence number that is stored.
+        /// The producer's last stored sequence number.
         last: u64,
     },
 }
@@ -76,39 +74,36 @@ impl fmt::Display for SequenceRefusal {
                 f.write_str("the producer was opened by another stream, which replaces this one")
             }
             SequenceRefusal::Unknown => f.write_str(
-                "the producer was silent for so long that it is forgotten; open it again",
+                "the producer's state was evicted after a period of inactivity; open it again",
             ),
             SequenceRefusal::OutOfOrder { last } => write!(
                 f,
-                "the messages after sequence number {last} are missing before these; send again \
-                 from there"
+                "batch is out of order: the last stored sequence number is {last}; resend \
+                 the messages after it"
             ),
             SequenceRefusal::Forgotten { last } => write!(
                 f,
-                "these messages were stored long before sequence number {last}, and where is \
-                 forgotten; do not send them again"
+                "duplicate batch: it was stored long before sequence number {last} and its \
+                 offsets are no longer known; do not send it again"
             ),
         }
     }
 }
 
-/// What a producer learns when it opens.
+/// The state returned to a producer when it opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Opened {
-    /// Its epoch; streams with a lower one are fenced.
+    /// The producer's new epoch. Streams with a lower epoch are fenced.
     pub epoch: u32,
-    /// The last sequence number that is stored; 0 when none is.
+    /// The producer's last stored sequence number, or 0 if it has stored nothing.
     pub last_sequence: u64,
 }
 
-/// Sequences and offsets that count up together.
+/// A range of consecutive producer sequence numbers stored at consecutive offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
-    /// First sequence number.
     pub first_sequence: u64,
-    /// Its offset.
     pub first_offset: Offset,
-    /// How many messages.
     pub count: u64,
 }
 
@@ -118,17 +113,17 @@ impl Run {
     }
 }
 
-/// One producer.
+/// The deduplication state of one producer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Producer {
     epoch: u32,
-    /// Last sequence number stored.
+    /// The last sequence number that is durably stored.
     last: u64,
-    /// Last one that is being written; equal to `last` between groups.
+    /// The last sequence number admitted for writing. Equals `last` when no write is in progress.
     written: u64,
-    /// Stored runs, oldest first.
+    /// The most recently stored sequence ranges, oldest first.
     runs: VecDeque<Run>,
-    /// Position in the order of use.
+    /// Value of the use counter when this producer was last active, for LRU eviction.
     used: u64,
 }
 
@@ -141,7 +136,7 @@ impl Producer {
 
     fn stored(&mut self, run: Run) {
         if run.end() <= self.last.saturating_add(1) {
-            // Known from a checkpoint.
+            // Already restored from a checkpoint.
             return;
         }
         self.last = self.last.max(run.end().saturating_sub(1));
@@ -163,14 +158,15 @@ impl Producer {
     }
 }
 
-/// The producers of one topic that number their messages. Two are equal when a checkpoint would say
-/// the same of them.
+/// The deduplication state of all idempotent producers of one topic. Two values are equal if they
+/// would write the same checkpoint.
 #[derive(Debug, Clone, Default)]
 pub struct Sequences {
     producers: SmallMap<ProducerId, Producer>,
     uses: u64,
-    /// Who goes next for want of room, from the back, unless it was used since. Found for many at once: to keep all in
-    /// order would cost every batch.
+    /// Eviction candidates with their use counter, least recently used last. A candidate that has
+    /// been active since is skipped. The list is built in bulk, because maintaining LRU order would
+    /// slow down every batch.
     oldest: Vec<(u64, ProducerId)>,
 }
 
@@ -186,15 +182,16 @@ impl PartialEq for Sequences {
 }
 
 impl Sequences {
-    /// Opens `producer` anew: from now on only batches of the epoch that it gets are taken. Must
-    /// not be called between the admission of a batch and its outcome.
+    /// Opens `producer` with a new epoch, which fences batches of earlier epochs. Must not be
+    /// called while an admitted batch is still being written.
     pub fn open(&mut self, producer: ProducerId) -> Opened {
         let known = self.touch(producer);
         known.epoch = known.epoch.saturating_add(1);
         Opened { epoch: known.epoch, last_sequence: known.last }
     }
 
-    /// Whether a batch of `count` messages from `origin` is to be written.
+    /// Checks the sequence numbers of a batch of `count` messages, and decides whether to append
+    /// it, report it as a duplicate or reject it.
     pub fn admit(&mut self, origin: &Origin, count: u32) -> Admission {
         use SequenceRefusal::{Fenced, Forgotten, OutOfOrder, Unknown};
         let Some(known) = self.producers.get_mut(&origin.producer) else {
@@ -206,7 +203,7 @@ impl Sequences {
             return Admission::Refused(Fenced { epoch });
         }
         if origin.after <= written && written < origin.first_sequence {
-            // For when it is stored.
+            // Prefetch for the `mark_stored` call that follows.
             Lines::end(&known.runs).prefetch();
             self.uses += 1;
             (known.written, known.used) = (batch_last, self.uses);
@@ -221,8 +218,8 @@ impl Sequences {
         }
     }
 
-    /// An admitted batch is stored from offset `first` on. Also what recovery calls, in the order
-    /// of the log, for each batch that it finds.
+    /// Records that an admitted batch is stored starting at offset `first`. Recovery also calls
+    /// this for every batch, in log order.
     pub fn stored(&mut self, origin: &Origin, count: u32, first: Offset) {
         let known = self.touch(origin.producer);
         known.epoch = known.epoch.max(origin.epoch);
@@ -233,13 +230,13 @@ impl Sequences {
         });
     }
 
-    /// Everything admitted and not stored failed.
+    /// Rolls back all batches that were admitted but not stored, after a failed write.
     pub fn take_back(&mut self) {
         self.producers.values_mut().for_each(|known| known.written = known.last);
     }
 
-    /// Everything that a checkpoint must keep, least recently used producer first: epoch, last
-    /// sequence number, and the runs whose offsets are remembered.
+    /// Returns the state to save in a checkpoint, least recently used producer first: the id,
+    /// epoch, last sequence number and sequence ranges of each.
     pub fn export(
         &self,
     ) -> impl Iterator<Item = (ProducerId, u32, u64, impl Iterator<Item = Run>)> {
@@ -249,7 +246,8 @@ impl Sequences {
             .map(|(id, known)| (*id, known.epoch, known.last, known.runs.iter().copied()))
     }
 
-    /// Takes what [`export`](Self::export) gave, in its order.
+    /// Restores one producer from a checkpoint. Call it in the order that [`export`](Self::export)
+    /// produced.
     pub fn import(&mut self, id: ProducerId, epoch: u32, last: u64, runs: Vec<Run>) {
         let known = self.touch(id);
         known.epoch = known.epoch.max(epoch);
@@ -258,24 +256,23 @@ impl Sequences {
         known.written = known.last;
     }
 
-    /// The last sequence number stored for `producer`, and its offset.
+    /// Returns the last sequence number stored for `producer`, and its offset.
     pub fn last(&self, producer: ProducerId) -> Option<(u64, Offset)> {
         let known = self.producers.get(&producer)?;
         let run = known.runs.back()?;
         Some((known.last, run.first_offset.plus(run.count.saturating_sub(1))))
     }
 
-    /// How many producers are remembered.
+    /// Returns the number of tracked producers.
     pub fn len(&self) -> usize {
         self.producers.len()
     }
 
-    /// Whether no producer is remembered.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
     }
 
-    /// The producer, made if it is new, as the one used last.
+    /// Returns the producer's state, creating it if needed, and marks it as most recently used.
     fn touch(&mut self, id: ProducerId) -> &mut Producer {
         self.uses += 1;
         while self.producers.len() >= PRODUCERS_MAX && !self.producers.contains_key(&id) {
@@ -286,7 +283,8 @@ impl Sequences {
         known
     }
 
-    /// One step towards forgetting the producer that was silent longest.
+    /// Evicts the next LRU candidate unless it has been active since, or rebuilds the candidate
+    /// list if it is empty. Call it repeatedly until a producer is evicted.
     fn forget_oldest(&mut self) {
         let Some((used, id)) = self.oldest.pop() else {
             self.oldest = self.producers.iter().map(|(id, known)| (known.used, *id)).collect();

@@ -1,86 +1,90 @@
-//! Whose objects count in a log's second home: how an owner writes them in order, and how an heir ends that.
+//! The protocol for uploading a log to the object store, and for fencing it on failover.
 //!
-//! An owner writes what it has journaled as objects with rising numbers, each created once and never changed. Several
-//! may be under way; one is stored when it and all below it are there. The heir of an owner that is gone, or only seems
-//! to be, creates a fence at the first number that is missing. The owner cannot create that object any more, so nothing
-//! of it counts from there on.
+//! The owner uploads its journal as immutable, consecutively numbered objects. Several uploads may
+//! be in flight, and an object counts as stored once it and all earlier ones exist. A successor
+//! creates a fence object at the first missing number. The owner, which may still be running, can
+//! then never create that object, so none of its later objects count.
 //!
-//! A store's answers are ambiguous: "exists already" may be one's own first try, or nothing at all, and no answer says
-//! nothing. So only a look at the object decides. What this leaves to others: the bytes, the store, when to ask again.
+//! The response to a conditional create is ambiguous: "already exists" may refer to the writer's
+//! own earlier attempt or be spurious, and a request that timed out may have succeeded. Only
+//! reading the object decides. The caller performs the requests and retries.
 //!
-//! Law: what an owner took for stored is below every fence of its heirs, whatever the store answers and whenever.
+//! Invariant: every object that the owner considers stored is numbered below every successor's
+//! fence, regardless of the order and timing of responses.
 
 use std::collections::BTreeMap;
 
-/// Objects of one owner that may be under way at a time.
+/// Maximum number of concurrent object uploads per log owner.
 const UNDER_WAY_MAX: usize = 4;
 
-/// Which try of whom an object is. It is in the object, so that a look tells.
+/// A unique id of one upload. It is stored in the object, so that the writer can recognize its own
+/// object by reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId(pub u128);
 
-/// What the store is to be asked.
+/// A request that the caller must send to the object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ask {
-    /// To create the object of this number, if there is none.
+    /// Create the object with this number, unless it already exists.
     Create(u64),
-    /// What the object of this number is.
+    /// Read the object with this number to find out who wrote it.
     Look(u64),
 }
 
-/// What it says to a create.
+/// The object store's response to a conditional create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Created {
-    /// It is there now.
+    /// The object was created.
     Yes,
-    /// It was there, or so the store says.
+    /// The object store reports that the object already exists.
     Exists,
-    /// Nothing that tells.
+    /// The outcome is unknown, for example after a timeout.
     Silence,
 }
 
-/// What a look found.
+/// The kind of object found at a number in the uploaded log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Object {
-    /// What an owner journaled.
+    /// Journal data uploaded by the log's owner.
     Batch(WriteId),
-    /// The end that an heir made.
+    /// A fence, written by a successor to end the log.
     Fence,
 }
 
-/// Why an owner writes no more.
+/// The reason why a log's owner has stopped uploading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// An heir has taken over.
+    /// A successor has fenced the log and taken over.
     Fenced,
-    /// The object of this number is somebody else's, which cannot be: names are per incarnation.
+    /// Another writer created the object with this number. This should be impossible, because
+    /// object names include the owner's incarnation.
     Foreign(u64),
 }
 
-/// An owner's objects.
+/// Tracks the owner's numbered uploads, and the highest number up to which all are stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Shipper {
-    /// The number of the last one that was begun.
+    /// Number of the most recently started upload.
     last: u64,
-    /// All up to this number are there.
+    /// All objects up to and including this number are stored.
     stored: u64,
-    /// Those above it, and whether they are there.
+    /// The uploads numbered above `stored`, each with a flag that is set once its object exists.
     under_way: BTreeMap<u64, (WriteId, bool)>,
     end: Option<End>,
 }
 
 impl Shipper {
-    /// The number of the next object.
+    /// Returns the number that the next uploaded object will get.
     pub fn next(&self) -> u64 {
         self.last + 1
     }
 
-    /// Whether one more may be under way.
+    /// Returns whether another upload may start.
     pub fn has_room(&self) -> bool {
         self.end.is_none() && self.under_way.len() < UNDER_WAY_MAX
     }
 
-    /// Begins the next object, if there is room for one more.
+    /// Starts the next upload and returns its create request, or `None` if no upload may start now.
     pub fn ship(&mut self, id: WriteId) -> Option<Ask> {
         if !self.has_room() {
             return None;
@@ -90,7 +94,7 @@ impl Shipper {
         Some(Ask::Create(self.last))
     }
 
-    /// Hears what the store said to a create; what to ask then.
+    /// Handles the response to creating object `number`, and returns the follow-up request, if any.
     pub fn created(&mut self, number: u64, said: Created) -> Option<Ask> {
         match said {
             Created::Yes => self.is_there(number),
@@ -101,7 +105,7 @@ impl Shipper {
         None
     }
 
-    /// Hears what the object of a number is; what to ask then.
+    /// Handles the result of reading object `number`, and returns the follow-up request, if any.
     pub fn looked(&mut self, number: u64, found: Option<Object>) -> Option<Ask> {
         if !self.open(number) {
             return None;
@@ -116,7 +120,7 @@ impl Shipper {
         None
     }
 
-    /// Whether something is still to be learned of it.
+    /// Returns whether the outcome of upload `number` is still needed.
     fn open(&self, number: u64) -> bool {
         self.end.is_none() && self.under_way.get(&number).is_some_and(|(_, is_there)| !is_there)
     }
@@ -134,18 +138,20 @@ impl Shipper {
         }
     }
 
-    /// All objects up to this number are there, so what is in them may be acknowledged.
+    /// Returns the number up to which all objects are stored. Writes in those objects may be
+    /// acknowledged.
     pub fn stored(&self) -> u64 {
         self.stored
     }
 
-    /// Why no more is written.
+    /// Returns why uploads have stopped, or `None` if they continue.
     pub fn end(&self) -> Option<End> {
         self.end
     }
 }
 
-/// An heir on its way to the end of an owner.
+/// The state of a successor that is fencing the previous owner's log: it searches for the first
+/// free object number and creates a fence there.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Heir {
     at: u64,
@@ -153,30 +159,33 @@ pub struct Heir {
 }
 
 impl Heir {
-    /// Begins above what is known to be there.
+    /// Starts fencing after object number `last_stored`, which is known to exist. Returns the first
+    /// request to send.
     pub fn after(known: u64) -> (Heir, Ask) {
         let at = known + 1;
         (Heir { at, is_sealed: false }, Ask::Create(at))
     }
 
-    /// Hears what the store said to the fence; what to ask then.
+    /// Handles the response to creating the fence, and returns the follow-up request, if any.
     pub fn created(&mut self, said: Created) -> Option<Ask> {
         self.is_sealed |= said == Created::Yes;
         (!self.is_sealed).then_some(Ask::Look(self.at))
     }
 
-    /// Hears what is where the fence was to be; what to ask then.
+    /// Handles the result of reading the object at the fence's intended number, and returns the
+    /// follow-up request, if any.
     pub fn looked(&mut self, found: Option<Object>) -> Option<Ask> {
         match found {
             None => {}
             Some(Object::Batch(_)) => self.at += 1,
-            // Another heir's is as good.
+            // Another successor's fence serves equally well.
             Some(Object::Fence) => self.is_sealed = true,
         }
         (!self.is_sealed).then_some(Ask::Create(self.at))
     }
 
-    /// The number of the fence, once it is there: the owner's objects below it count, and no others.
+    /// Returns the number of the fence once it exists. Only the owner's objects below that number
+    /// are part of the log.
     pub fn sealed(&self) -> Option<u64> {
         self.is_sealed.then_some(self.at)
     }

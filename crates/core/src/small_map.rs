@@ -1,17 +1,16 @@
-//! An ordered map that keeps a lone entry within itself.
+//! An ordered map that stores a single entry inline.
 //!
-//! Most queues have one producer, one consumer and one timer. A tree takes a node of eleven entries for that, elsewhere in memory:
-//! with many queues that is most of their size, and a wait for each message.
-//!
-//! Law: it answers as a [`BTreeMap`] with the same entries would.
+//! Most queues have one producer, one consumer and one timer. A [`BTreeMap`] allocates a node of
+//! eleven entries even for one, which with many queues dominates memory use and adds a cache miss
+//! per message.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
-/// See the module documentation.
+/// An ordered map that behaves like a [`BTreeMap`] but does not allocate for a single entry.
 #[derive(Debug, Clone)]
 pub struct SmallMap<K, V> {
-    /// There only while `many` is empty.
+    /// The inline entry. It is `Some` only while `many` is empty.
     lone: Option<(K, V)>,
     many: BTreeMap<K, V>,
 }
@@ -22,7 +21,7 @@ impl<K, V> Default for SmallMap<K, V> {
     }
 }
 
-#[expect(missing_docs, reason = "each is that of a BTreeMap")]
+#[expect(missing_docs, reason = "the methods mirror those of BTreeMap")]
 impl<K: Ord, V> SmallMap<K, V> {
     pub fn len(&self) -> usize {
         usize::from(self.lone.is_some()) + self.many.len()
@@ -64,7 +63,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.many.entry(key).or_insert_with(new)
     }
 
-    /// Whether `key` would be the only one; if not, all entries are in the tree afterwards.
+    /// Returns whether `key` would be the map's only key. If not, moves the inline entry into the
+    /// tree.
     fn stays_lone(&mut self, key: &K) -> bool {
         if let Some((other, value)) = self.lone.take_if(|(lone, _)| lone != key) {
             self.many.insert(other, value);

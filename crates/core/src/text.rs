@@ -1,18 +1,19 @@
-//! Makes untrusted text safe for where it goes: a terminal, a log line, an error or a shell.
+//! Makes untrusted text safe for a terminal, a log line, an error message or a shell.
 //!
-//! Each function but the shell quoting is idempotent, so several layers may apply it to one text.
+//! All functions except the shell quoting are idempotent, so several layers may apply them to one
+//! text.
 
 use crate::secret::redact_urls;
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Longest error message, log field or audit field, in bytes.
+/// Maximum length of an error message, log field or audit field, in bytes.
 pub const MESSAGE_LEN_MAX: usize = 6_000;
-/// Longest run without whitespace that a message keeps whole, in bytes. Every valid name fits.
+/// Maximum length, in bytes, of a word that an error message keeps intact. Every valid name fits.
 const WORD_LEN_MAX: usize = 2_048;
-/// Bytes that a message keeps of a longer run.
+/// Length, in bytes, to which an overlong word in an error message is truncated.
 const WORD_LEN_KEPT: usize = 200;
-/// Stands for the part that truncation removed.
+/// Marks the place where text was truncated.
 const ELLIPSIS: &str = "…";
 
 /// Returns whether a terminal or a browser would act on `c` instead of showing it: control

@@ -1,21 +1,21 @@
-//! How the queues of many topics share one connection: who may send how much next.
+//! Round-robin scheduling of the consumers and topics that share one connection.
 //!
-//! A consumer has queues, one for each topic that it receives from, and credit that all of them share.
-//! Consumers with work and credit have their turns one after another, and in the turns of a consumer so have
-//! its queues; each gets a fair share of what there is room for. What this leaves to others: the messages, and
-//! numbers that are not used twice.
+//! A consumer has one queue per topic that it receives from, and its queues share its flow-control
+//! credit. Consumers with pending messages and credit take turns, as do the queues within a
+//! consumer. The caller must not reuse consumer or queue ids.
 //!
-//! Law: a queue with work gets a turn before any other queue of its consumer gets two, and so does a consumer
-//! with credit among the others.
+//! Invariant: a ready queue gets a turn before any other queue of its consumer gets two. The same
+//! holds among consumers that have credit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// See the module documentation.
+/// A two-level round-robin scheduler that picks which consumer, and which of its queues, sends next
+/// on a connection.
 #[derive(Debug, Default)]
 pub struct Turns {
     consumers: BTreeMap<u32, Consumer>,
     queues: BTreeMap<u32, Queue>,
-    /// Consumers with work and credit, each once.
+    /// Consumers that have both pending messages and credit, in turn order and without duplicates.
     line: VecDeque<u32>,
 }
 
@@ -24,7 +24,7 @@ struct Consumer {
     messages: u64,
     bytes: u64,
     queues: BTreeSet<u32>,
-    /// Queues that have something, each once.
+    /// The consumer's queues that have pending messages, in turn order and without duplicates.
     line: VecDeque<u32>,
     is_in_line: bool,
 }
@@ -35,26 +35,26 @@ struct Queue {
     is_in_line: bool,
 }
 
-/// What a queue may send at its turn.
+/// The amount that one queue may send in its turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Share {
-    /// Whose turn it is.
+    /// The id of the queue whose turn it is.
     pub queue: u32,
-    /// At most so many messages; at least 1.
+    /// Maximum number of messages to send in this turn; at least 1.
     pub messages: u64,
-    /// It begins no further message once it has sent so many bytes; at least 1.
+    /// Byte budget of this turn; at least 1. The last message sent may exceed it.
     pub bytes: u64,
 }
 
 impl Turns {
-    /// Takes a consumer in; `false` if there is one of that number.
+    /// Registers a consumer. Returns `false` if its id is already registered.
     pub fn open(&mut self, consumer: u32) -> bool {
         let is_new = !self.consumers.contains_key(&consumer);
         self.consumers.entry(consumer).or_default();
         is_new
     }
 
-    /// Takes a consumer out with all its queues, which are answered.
+    /// Removes a consumer and its queues, and returns the ids of those queues.
     pub fn close(&mut self, consumer: u32) -> BTreeSet<u32> {
         let queues = self.consumers.remove(&consumer).map(|known| known.queues).unwrap_or_default();
         for queue in &queues {
@@ -63,7 +63,7 @@ impl Turns {
         queues
     }
 
-    /// Takes in a queue of a consumer, which may have something; `false` if there is no such consumer.
+    /// Adds a queue to a consumer and marks it ready. Returns `false` if the consumer is unknown.
     pub fn join(&mut self, consumer: u32, queue: u32) -> bool {
         let Some(known) = self.consumers.get_mut(&consumer) else { return false };
         known.queues.insert(queue);
@@ -72,7 +72,7 @@ impl Turns {
         true
     }
 
-    /// Takes a queue out.
+    /// Removes a queue from the schedule.
     pub fn leave(&mut self, queue: u32) {
         let Some(Queue { consumer, is_in_line }) = self.queues.remove(&queue) else { return };
         if let Some(known) = self.consumers.get_mut(&consumer) {
@@ -84,16 +84,16 @@ impl Turns {
         self.line_up(consumer);
     }
 
-    /// A consumer has more room.
+    /// Adds message and byte credit to a consumer.
     pub fn give(&mut self, consumer: u32, messages: u64, bytes: u64) {
-        // One that has closed has no use for it.
+        // Credit for a closed consumer is ignored.
         let Some(known) = self.consumers.get_mut(&consumer) else { return };
         known.messages = known.messages.saturating_add(messages);
         known.bytes = known.bytes.saturating_add(bytes);
         self.line_up(consumer);
     }
 
-    /// A queue has something. More often than once is as good as once.
+    /// Marks a queue as having messages to send. Idempotent.
     pub fn ready(&mut self, queue: u32) {
         let Some(known) = self.queues.get_mut(&queue) else { return };
         if std::mem::replace(&mut known.is_in_line, true) {
@@ -114,12 +114,12 @@ impl Turns {
         }
     }
 
-    /// Whose turn it is, where there is room for so many messages; to be answered with
-    /// [`took`](Self::took), or [`leave`](Self::leave).
+    /// Returns the next queue to send and its fair share of `capacity` messages. The caller must
+    /// then call [`finish_turn`](Self::finish_turn) or [`remove_queue`](Self::remove_queue).
     pub fn next(&mut self, room: u64) -> Option<Share> {
         loop {
             let consumer = self.line.pop_front()?;
-            // It may have closed since, or the queue have left that it had something in.
+            // The consumer may have closed, or its ready queue may have been removed.
             let Some(known) = self.consumers.get_mut(&consumer) else { continue };
             known.is_in_line = false;
             let Some(queue) = known.line.pop_front() else { continue };
@@ -132,7 +132,8 @@ impl Turns {
         }
     }
 
-    /// What a queue has sent at its turn, and whether it has more.
+    /// Ends a queue's turn: deducts what it sent from the consumer's credit, and reschedules the
+    /// queue if it has more.
     pub fn took(&mut self, queue: u32, messages: u64, bytes: u64, has_more: bool) {
         let Some(consumer) = self.queues.get(&queue).map(|known| known.consumer) else { return };
         if let Some(known) = self.consumers.get_mut(&consumer) {
@@ -151,14 +152,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// What happens to a consumer's queues.
+    /// A random input to the scheduler.
     #[derive(Debug, Clone)]
     enum Happening {
-        /// So many messages come to a queue.
+        /// A number of messages arrive in a queue.
         Come(u32, u64),
-        /// The consumer makes room.
+        /// The consumer grants credit.
         Give(u64),
-        /// A frame with room for so many messages is filled.
+        /// A frame with capacity for this many messages is filled.
         Fill(u64),
         Leave(u32),
     }
@@ -180,7 +181,7 @@ mod tests {
             let mut turns = Turns::default();
             prop_assert!(turns.open(1) && !turns.open(1));
             let mut work: BTreeMap<u32, u64> = BTreeMap::new();
-            // Turns of others since a queue has had work and credit was there.
+            // For each ready queue, the turns that other queues have had while it waited.
             let mut passed: BTreeMap<u32, BTreeMap<u32, u32>> = BTreeMap::new();
             let mut credit = 0;
             for queue in 1..8 {
@@ -221,7 +222,7 @@ mod tests {
                             }
                         }
                         let left: u64 = work.values().sum();
-                        prop_assert!(room == 0 || credit == 0 || left == 0, "there was room for {left}");
+                        prop_assert!(room == 0 || credit == 0 || left == 0, "{left} messages were left despite free capacity and credit");
                     }
                 }
             }
@@ -249,11 +250,11 @@ mod tests {
         let mut turns = Turns::default();
         turns.open(1);
         turns.join(1, 10);
-        assert_eq!(turns.next(512), None, "nobody has made room");
+        assert_eq!(turns.next(512), None, "no credit was granted");
         turns.give(1, 100, 1_000);
         assert_eq!(turns.next(512), Some(Share { queue: 10, messages: 100, bytes: 1_000 }));
         turns.took(10, 20, 2_000, true);
-        assert_eq!(turns.next(512), None, "the last one may exceed the bytes, and then it is over");
+        assert_eq!(turns.next(512), None, "the last message used up the byte credit");
         (11..14).for_each(|queue| assert!(turns.join(1, queue)));
         turns.give(1, 0, 1_000);
         assert_eq!(turns.next(512), Some(Share { queue: 10, messages: 20, bytes: 1_000 }));

@@ -1,11 +1,11 @@
-//! Bodies: which of them the driver has to keep, and which it reads again when their turn comes.
+//! Limits the memory used by message bodies, by evicting them and reading them again when needed.
 //!
-//! The engine holds many more messages than their bodies fit into memory: a key that stands still
-//! lets thousands gather behind it. So beyond [`Config::body_bytes_max`] a body that is not needed
-//! soon is evicted, and read again when the message could go.
+//! The engine can track far more messages than fit in memory, for example thousands behind a
+//! blocked key. As the cached bodies approach [`EngineConfig::body_bytes_max`], those not needed
+//! soon are evicted. They are refetched from the log when their message could be delivered.
 //!
-//! Law: what is delivered or copied has its body with the driver; what is wanted is being read,
-//! waits in line for it, or for another try.
+//! Invariant: a message is delivered or dead-lettered only while its body is cached. A requested
+//! body is always being read, queued for a read, or waiting for a retry.
 
 use super::fetch::FETCH_RETRY_MS;
 use super::slot::{SlotId, State};
@@ -13,26 +13,26 @@ use super::{Config, Effect, Item, Note, Subscription};
 use crate::ids::{Offset, Tick};
 use std::collections::VecDeque;
 
-/// Most reads of evicted messages under way.
+/// Maximum number of concurrent log reads for evicted message bodies.
 const READS_MAX: usize = 16;
-/// Most messages of one such read, and most that are read together because they may go.
+/// Maximum number of evicted messages that are requested together or read in one refetch.
 pub(super) const READ_LEN_MAX: u32 = 64;
 
-/// Bodies that are held, and that are to be read.
+/// Accounts for the cached message bodies of a subscription, and tracks refetches of evicted ones.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Bodies {
-    /// Bytes of the bodies that the driver has for us.
+    /// Total size of the bodies that the driver caches for this subscription.
     pub bytes: u64,
-    /// What the last fetch brought, while nobody has looked whether its bodies may stay.
+    /// Offsets from the latest fetch that have not yet been considered for eviction.
     pub newest: Vec<Offset>,
-    /// Held messages whose bodies are wanted.
+    /// Number of tracked messages whose evicted body has been requested.
     pub wanted: u32,
-    /// Wanted and not asked for, by offset in order of want.
+    /// Offsets whose refetch has not been issued yet, in request order.
     line: VecDeque<Offset>,
     reads: Vec<Read>,
 }
 
-/// A read that is under way, or failed and will be tried again.
+/// A read of evicted messages that is in progress, or has failed and will be retried.
 #[derive(Debug, Clone, Copy)]
 struct Read {
     from: Offset,
@@ -42,32 +42,34 @@ struct Read {
 }
 
 impl Bodies {
-    /// Has a message read.
+    /// Queues the message at `offset` for a refetch.
     pub fn want(&mut self, offset: Offset) {
         self.line.push_back(offset);
     }
 
-    /// Whether no more should be read ahead.
+    /// Returns whether the cached bodies have reached their memory budget, so that read-ahead
+    /// should stop.
     pub fn are_full(&self, config: &Config) -> bool {
         self.bytes >= config.body_bytes_max
     }
 
-    /// Whether what is not needed soon should go.
+    /// Returns whether the cached bodies exceed half of their memory budget, so that those not
+    /// needed soon should be evicted.
     pub fn are_tight(&self, config: &Config) -> bool {
         self.bytes > config.body_bytes_max / 2
     }
 
-    /// When a failed read is due for another try.
+    /// Returns when the earliest failed refetch is due for a retry.
     pub fn retry(&self) -> Option<Tick> {
         self.reads.iter().filter_map(|read| read.retry).min()
     }
 
-    /// Whether anything is being read.
+    /// Returns whether a refetch is queued or in progress.
     pub fn are_coming(&self) -> bool {
         !self.line.is_empty() || self.reads.iter().any(|read| read.retry.is_none())
     }
 
-    /// When the oldest read was asked for that is not answered, and where it begins.
+    /// Returns the request time and first offset of the oldest refetch in progress.
     pub fn asked(&self) -> Option<(Tick, Offset)> {
         let asked = self.reads.iter().filter(|read| read.retry.is_none());
         asked.map(|read| (read.asked, read.from)).min()
@@ -75,7 +77,7 @@ impl Bodies {
 }
 
 impl Subscription {
-    /// An evicted message's body is needed.
+    /// Queues a refetch of a message's body, unless it is cached or already requested.
     pub(super) fn want_body(&mut self, id: SlotId) {
         let slot = self.slots.get_mut(id);
         if !slot.has_body && !slot.is_wanted {
@@ -85,8 +87,10 @@ impl Subscription {
         }
     }
 
-    /// Asks for what is wanted. A policy may condemn thousands of evicted messages at once; while
-    /// the bodies are full, the next ones wait until dead-letter copies are done.
+    /// Issues the queued refetches, merging consecutive offsets.
+    ///
+    /// A policy change can dead-letter thousands of evicted messages at once. While the body cache
+    /// is full, further reads therefore wait for the pending dead-letter copies.
     pub(super) fn read_bodies(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let has_copies = self.slots.counts().dead_lettering > self.bodies.wanted;
         if has_copies && self.bodies.are_full(&self.config) {
@@ -95,7 +99,7 @@ impl Subscription {
         while self.bodies.reads.len() < READS_MAX
             && let Some(from) = self.bodies.line.pop_front()
         {
-            // What was finished meanwhile, or came with another read, is wanted no more.
+            // Skip a message that has since finished or arrived with another read.
             if !self.is_wanted(from) {
                 continue;
             }
@@ -109,7 +113,7 @@ impl Subscription {
         }
     }
 
-    /// Asks anew for what could not be read.
+    /// Reissues the failed refetches whose retry time has come.
     pub(super) fn read_again(&mut self, now: Tick, out: &mut Vec<Effect>) {
         for place in (0..self.bodies.reads.len()).rev() {
             let Read { from, end, retry, .. } = self.bodies.reads[place];
@@ -162,13 +166,13 @@ impl Subscription {
         }
     }
 
-    /// The driver has the body of an evicted message again.
+    /// Records that the body of an evicted message is cached again.
     fn on_body(&mut self, item: Item, out: &mut Vec<Effect>) {
         let id = self.slots.find(item.offset).filter(|id| !self.slots.get(*id).has_body);
         let Some(id) = id else { return self.refuse(item.offset, out) };
         let slot = self.slots.get_mut(id);
         self.bodies.wanted -= u32::from(slot.is_wanted);
-        // Of a lease that was restored the length was not known.
+        // The length of a message restored from a lease is unknown until it is read.
         (slot.has_body, slot.is_wanted, slot.len) = (true, false, item.len);
         self.bodies.bytes += u64::from(slot.len);
         match slot.state() {
@@ -177,7 +181,7 @@ impl Subscription {
         }
     }
 
-    /// The log does not have a held message any more.
+    /// Skips a tracked message that is no longer in the log, and reports it as a gap.
     fn lose(&mut self, offset: Offset, out: &mut Vec<Effect>) {
         if let Some(id) = self.slots.find(offset) {
             out.push(Effect::Note(Note::Gap { first: offset, end: offset.next() }));
@@ -187,8 +191,8 @@ impl Subscription {
         }
     }
 
-    /// A message went out: its body is with the stream's queue. That of the next of its key is
-    /// read while it is out.
+    /// Evicts the body of a just-dispatched message if memory is tight, since the stream's queue
+    /// has its own reference. Also prefetches the body of the next message with the same key.
     pub(super) fn evict_sent(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         if self.bodies.are_tight(&self.config) {
             self.evict(id, out);
@@ -200,8 +204,8 @@ impl Subscription {
         }
     }
 
-    /// Evicts what the last fetch brought and could not go, newest first, as far as bytes demand
-    /// it: at half the budget what waits for others of its key, beyond it whatever waits.
+    /// Evicts undelivered bodies of the latest fetch, newest first. Above half of the memory budget
+    /// it evicts messages that wait behind others; at the full budget, any ready message.
     pub(super) fn evict_newest(&mut self, out: &mut Vec<Effect>) {
         let newest = std::mem::take(&mut self.bodies.newest);
         for is_last_resort in [false, true] {

@@ -1,21 +1,24 @@
-//! The same job, submitted twice: which of the messages with one de-duplication key runs.
+//! Task deduplication: decides which of the messages with the same deduplication key runs.
 //!
-//! It is decided where a subscription reads them, so a publish passes nothing more than before, and windows are measured
-//! between publish times: a backlog does not change what is a duplicate.
+//! The decision is made when a subscription reads the messages, so publishing pays nothing for it.
+//! Windows are measured between publish times, so a backlog does not change what counts as a
+//! duplicate.
 //!
-//! Law: of one key at most one message has begun, and at most one more waits for it. Judging a message again, after a restart
-//! or a recall, gives the same.
+//! Invariant: for each key, at most one message has started and at most one more waits for it.
+//! Evaluating a message again, after a restart or a refetch, gives the same result.
 
 use super::records::{Ending, Keyed, TaskStep};
 use super::{Effect, Subscription};
 use crate::ids::{Offset, WallMs};
 use crate::task::{Keep, KeyHash, Task};
 
-/// Keys that a subscription remembers; beyond that, those are forgotten whose windows end first.
+/// Maximum number of deduplication keys per subscription. Beyond it, the keys whose windows end
+/// first are evicted.
 pub const DEDUP_KEYS_MAX: usize = 100_000;
 
 impl Subscription {
-    /// Whether a message that was just read is kept from going by another of its key: for good, or until that is finished.
+    /// Applies deduplication to a message that was just read. Returns `true` if the message is
+    /// dropped as a duplicate or must wait for an earlier one with the same key.
     pub(super) fn gives_way(&mut self, offset: Offset, task: &Task, out: &mut Vec<Effect>) -> bool {
         let Some(key) = task.dedup_key else { return false };
         let after = match self.progress.tasks().keys.get(&key).copied() {
@@ -39,7 +42,8 @@ impl Subscription {
         after.is_some()
     }
 
-    /// What stands for the key if the message at `offset` is to run.
+    /// Returns the new deduplication entry if the message at `offset` should run, or `None` if it
+    /// is a duplicate. With `Keep::Latest`, ends the message that it replaces.
     fn succeed(
         &mut self,
         known: Option<Keyed>,
@@ -53,7 +57,7 @@ impl Subscription {
             Keyed { offset, after: None, until: WallMs(published.0.saturating_add(window_ms)) };
         let Some(known) = known else { return Some(keyed) };
         let is_finished = self.progress.is_finished(known.offset);
-        // A job that failed for good, or was cancelled, may be submitted again at once.
+        // A job that failed permanently or was cancelled may be resubmitted immediately.
         let is_done = !self.progress.tasks().endings.contains_key(&known.offset);
         keyed.after = known.after.filter(|after| !self.progress.is_finished(*after));
         match task.keep.unwrap_or(policy.dedup_keep) {
@@ -68,7 +72,8 @@ impl Subscription {
         Some(keyed)
     }
 
-    /// No producer's clock can end the windows of others.
+    /// Returns a task's publish time, capped at the broker's clock so that a producer with a fast
+    /// clock cannot expire other producers' deduplication windows.
     fn published(&self, task: &Task) -> WallMs {
         Some(task.published).filter(|at| at.0 > 0).map_or(self.clock.1, |at| at.min(self.clock.1))
     }
@@ -79,7 +84,8 @@ impl Subscription {
             || self.progress.tasks().saved.contains_key(&offset)
     }
 
-    /// Looks at two keys for each that is new, so that they go faster than they come.
+    /// Checks up to two deduplication keys for expiry. It runs once per new key, so keys can be
+    /// removed faster than they are added.
     fn forget_keys(&mut self, now: WallMs, out: &mut Vec<Effect>) {
         for _ in 0..2 {
             let is_full = self.key_ends.len() >= DEDUP_KEYS_MAX;

@@ -1,10 +1,13 @@
-//! Messages that were read and may not go yet: until a time, until somebody resumes them, or until another one is finished.
+//! Messages that were read but must wait: for their delivery time, to be resumed, or for an earlier
+//! duplicate to finish.
 //!
-//! They have no slot and no body, so they take no place of window or look-ahead; one that waits for a time is 16 bytes. When
-//! its wait is over a message is *recalled*: read again, and judged like any that is read. So an entry that is out of date
-//! does no harm, and nothing here has to be journaled.
+//! A deferred message has no slot and no cached body, so it counts against neither the unacked
+//! window nor the look-ahead; a timed entry takes 16 bytes. When its wait ends, the message is
+//! *recalled*: read from the log again and evaluated like a new one. Stale entries are therefore
+//! harmless, and nothing here is journaled.
 //!
-//! Law: a time of day has come only when the driver has read it from its clock.
+//! Invariant: a wall-clock time counts as reached only after the driver has reported such a clock
+//! reading.
 
 use super::gate::Gate;
 use super::records::take_range;
@@ -14,24 +17,27 @@ use crate::rate::RateLimit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
-/// Messages that wait for a time; with so many the log is not read further.
+/// Maximum number of messages waiting for their delivery time. At this limit, the subscription
+/// stops reading the log.
 pub(super) const DEFERRED_MAX: usize = 4_000_000;
-/// Messages that are being recalled at a time.
+/// Maximum number of deferred messages being read back from the log at once.
 const RECALLED_MAX: usize = 256;
-/// Longest wait without a look at the time of day, in milliseconds: it may have been set.
+/// Maximum interval between wall-clock checks while messages wait for a delivery time, in
+/// milliseconds, in case the system clock is adjusted.
 const LOOK_MS: u64 = 10_000;
 
 #[derive(Debug, Clone)]
 pub(super) struct Deferred {
     by_time: BinaryHeap<Reverse<(WallMs, Offset)>>,
-    /// What came due before the engine was started.
+    /// Messages whose delivery time passed before the engine started. They are released at a
+    /// limited rate.
     pub overdue: VecDeque<Offset>,
     pace: RateLimit,
-    /// For an unfinished message, the one that waits for it.
+    /// Maps an unfinished message to the duplicate that waits for it to finish.
     pub followers: BTreeMap<Offset, Offset>,
-    /// What is being read again.
+    /// Deferred messages that are being read back from the log.
     pub recalled: BTreeSet<Offset>,
-    /// When the next one can be recalled, if only time has to pass for that.
+    /// When the next deferred message becomes due, if time is all that it waits for.
     pub timer: Option<Tick>,
 }
 
@@ -47,30 +53,31 @@ impl Deferred {
         self.by_time.push(Reverse((at, offset)));
     }
 
-    /// Has a message recalled as soon as there is room.
+    /// Makes a deferred message due immediately.
     pub fn release(&mut self, offset: Offset) {
         self.until(WallMs(0), offset);
     }
 
-    /// Releases what has waited for these messages.
+    /// Releases the messages that were waiting for the offsets `first..end` to finish.
     pub fn finish(&mut self, first: Offset, end: Offset) {
         take_range(&mut self.followers, first, end, |it| {
             self.by_time.push(Reverse((WallMs(0), it)))
         });
     }
 
-    /// How many wait for a time.
+    /// Returns the number of messages that wait for their delivery time or are overdue.
     pub fn len(&self) -> usize {
         self.by_time.len() + self.overdue.len()
     }
 
-    /// The first of them, and its time.
+    /// Returns the due time and offset of the earliest deferred message.
     pub fn first(&self) -> Option<(WallMs, Offset)> {
         let overdue = self.overdue.front().map(|offset| (WallMs(0), *offset));
         overdue.or(self.by_time.peek().map(|first| first.0))
     }
 
-    /// Takes one whose time has come; otherwise says when to ask again, if at all.
+    /// Removes and returns a message that is due. Otherwise the error holds the time at which to
+    /// check again, if any.
     fn pop(&mut self, now: Tick, (read_at, wall): (Tick, WallMs)) -> Result<Offset, Option<Tick>> {
         let first = self.by_time.peek().map(|first| first.0);
         if let Some((_, offset)) = first.filter(|(at, _)| *at <= wall) {
@@ -89,7 +96,8 @@ impl Deferred {
 }
 
 impl Subscription {
-    /// Has what is due read again, as far as there is room for it.
+    /// Queues deferred messages that are due for a read from the log, as far as the look-ahead has
+    /// capacity.
     pub(super) fn recall(&mut self, now: Tick) {
         self.deferred.timer = None;
         if self.deferred.len() == 0 {
@@ -97,7 +105,8 @@ impl Subscription {
         }
         self.drop_finished();
         self.deferred.pace.set(self.config.queue.overdue_per_second);
-        // The other gates have the bodies of ready messages evicted.
+        // The other dispatchers evict the bodies of ready messages, so a full cache does not stop
+        // them.
         let is_full = matches!(self.gate, Gate::InOrder(_)) && self.bodies.are_full(&self.config);
         while self.members.any_open()
             && !is_full
@@ -116,7 +125,7 @@ impl Subscription {
             }
         }
         if self.deferred.len() == 0 {
-            // A peak is over: its memory goes back.
+            // Release the memory left over from a burst.
             (self.deferred.by_time, self.deferred.overdue) = Default::default();
         }
     }
@@ -127,7 +136,8 @@ impl Subscription {
             && self.slots.find(offset).is_none()
     }
 
-    /// Drops the entries of what was cancelled, replaced or purged: the first ones, and all once they are the most.
+    /// Removes deferred entries of cancelled, replaced or purged messages: always from the front of
+    /// the heap, and everywhere once most entries are stale.
     fn drop_finished(&mut self) {
         let (by_time, progress) = (&mut self.deferred.by_time, &self.progress);
         while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
@@ -136,14 +146,16 @@ impl Subscription {
         if by_time.len() as u64 / 2 > progress.backlog(self.tail) {
             let mut kept = std::mem::take(by_time).into_vec();
             kept.retain(|Reverse((_, offset))| !progress.is_finished(*offset));
-            // Of two entries the earlier is enough: a message that is recalled too early is deferred again.
+            // Keep only the earliest entry per offset: a message recalled too early is deferred
+            // again.
             kept.sort_unstable_by_key(|Reverse((at, offset))| (*offset, *at));
             kept.dedup_by_key(|Reverse((_, offset))| *offset);
             *by_time = kept.into();
         }
     }
 
-    /// Whether a message that was just read has to wait for its time; then it does.
+    /// Defers a message that was just read if its delivery time `at` is in the future, or passed
+    /// before the engine started. Returns whether it was deferred.
     pub(super) fn waits_for(&mut self, at: WallMs, offset: Offset, is_recalled: bool) -> bool {
         let is_overdue = !is_recalled
             && offset < self.first_tail
@@ -156,7 +168,8 @@ impl Subscription {
         true
     }
 
-    /// The same for one that may be parked. Once its time is up it goes on, with the default as its answer.
+    /// Returns whether a message that was just read is still parked. If its park timeout has
+    /// expired, resumes it with its default value.
     pub(super) fn stays_parked(&mut self, offset: Offset, out: &mut Vec<Effect>) -> bool {
         let Some(parked) = self.progress.tasks().parked(offset) else { return false };
         let stays = parked.until.is_none_or(|until| self.waits_for(until, offset, true));

@@ -1,109 +1,99 @@
-//! What a subscription wants done: the outputs of [`Subscription::step`](super::Subscription::step).
+//! The outputs of [`DeliveryEngine::step`](super::DeliveryEngine::step).
 //!
-//! The driver performs them in order. It keeps the body of every message that it fetched until
-//! the matching [`Effect::Release`] or [`Effect::Evict`].
+//! The driver performs them in order. It caches the body of every fetched message until the
+//! matching [`EngineEffect::Release`] or [`EngineEffect::Evict`].
 
 use super::event::AttemptId;
 use super::progress::Step;
 use crate::ids::{ConsumerId, Offset};
 
-/// Something for the driver to do.
+/// An action that the delivery engine asks its driver in the broker to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Read the log and answer with `Fetched` or `FetchFailed`. At most one is outstanding.
+    /// Read messages from the log, then report `Fetched` or `FetchFailed`. At most one fetch is
+    /// outstanding.
     Fetch {
-        /// First offset wanted.
+        /// The first offset to read.
         from: Offset,
-        /// Most messages wanted.
+        /// Maximum number of messages to read.
         max: u32,
     },
-    /// Put a message into a consumer's stream queue. Uses one room, given back by `Drained`.
+    /// Append a message to a consumer's send queue. It uses one unit of the queue's capacity until
+    /// `Drained` is reported.
     Deliver {
-        /// To whom.
         consumer: ConsumerId,
-        /// Which message.
         offset: Offset,
-        /// Which delivery of it this is; the first is 1.
+        /// The delivery attempt number, starting at 1.
         attempt: u32,
-        /// Names this entry of the queue; never given again by this engine.
+        /// Identifies this send queue entry. The engine never reuses a ticket.
         ticket: u64,
     },
-    /// An entry of a consumer's stream queue is void: it was settled by somebody else, or a seek
-    /// passed over it. It must not be sent if the connection has not taken it yet, but it keeps
-    /// its room: skipping it counts as `Drained`, in its turn.
+    /// Cancel an entry in a consumer's send queue, because its message was settled in another way
+    /// or a seek occurred. It must not be sent, but it occupies capacity until the driver skips it
+    /// in queue order and reports it as `Drained`.
     Void {
-        /// Whose queue.
         consumer: ConsumerId,
-        /// Which entry.
+        /// The ticket from the `Deliver` effect that queued the entry.
         ticket: u64,
     },
-    /// Tell a consumer that it holds a delivery no more, where its wire can.
+    /// Notify a consumer that it has lost its lease on a delivery, if its protocol supports that.
     Revoke {
-        /// Which message.
         offset: Offset,
-        /// Which delivery of it, and to whom.
+        /// The delivery attempt that is revoked, including its consumer.
         attempt: AttemptId,
     },
-    /// The engine holds this message no more: the body may be dropped. A stream's queue may
-    /// still have it (acked by somebody else, or a seek), so the queue keeps its own handle.
-    Release {
-        /// Which message.
-        offset: Offset,
-    },
-    /// The body of this message is not needed for now and must be dropped; the engine keeps its
-    /// place. A stream's queue may still have it.
-    Evict {
-        /// Which message.
-        offset: Offset,
-    },
-    /// Read evicted messages again and answer with `Refetched` or `RefetchFailed`. Several may be
-    /// outstanding.
+    /// Drop the cached body of a message that the engine no longer tracks. The message may still be
+    /// in a send queue, which must keep its own reference.
+    Release { offset: Offset },
+    /// Drop the cached body of a message to save memory. The engine still tracks the message and
+    /// refetches it when needed. A send queue may still reference the body.
+    Evict { offset: Offset },
+    /// Read evicted messages from the log again, then report `Refetched` or `RefetchFailed`.
+    /// Several refetches may be outstanding.
     Refetch {
-        /// First offset wanted.
+        /// The first offset to read.
         from: Offset,
-        /// How many offsets, each of them evicted when this was asked.
+        /// Number of consecutive offsets to read.
         max: u32,
     },
-    /// Journal a step.
+    /// Append a change of the subscription's progress to the journal.
     Record(Step),
-    /// Copy a message to the dead-letter topic, then answer with `DeadLettered` or
-    /// `DeadLetterFailed`.
+    /// Copy a message to the dead-letter topic, then report `DeadLettered` or `DeadLetterFailed`.
     DeadLetter {
-        /// Which message.
         offset: Offset,
-        /// Deliveries made.
+        /// Number of delivery attempts made.
         attempt: u32,
-        /// Why the last one failed, if anybody said so.
+        /// The reason why the last delivery failed, if one was given.
         reason: Option<String>,
     },
-    /// Something to count.
+    /// Record an event in metrics or logs.
     Note(Note),
 }
 
-/// Something worth counting or logging.
+/// A delivery event that is reported only for metrics and logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Note {
-    /// A client refused this message.
+    /// A client negatively acknowledged the message.
     Nack(Offset),
-    /// Nobody settled this message within the policy's `ack_timeout_ms`.
+    /// The message was not acked or nacked within the policy's `ack_timeout_ms`.
     AckTimeout(Offset),
-    /// The consumer of this message went away without settling it.
+    /// The consumer disconnected without acking or nacking the message.
     ConsumerGone(Offset),
-    /// A connection took this message for the second time or later.
+    /// The message was delivered for the second or a later time.
     Redelivery(Offset),
-    /// This message has no re-delivery left.
+    /// The message failed and has no redeliveries left.
     RetryExhausted(Offset),
-    /// This message was dead-lettered and is finished.
+    /// The message was copied to the dead-letter topic and is finished.
     DeadLetter(Offset),
-    /// The dead-letter copy of this message failed and will be tried again.
+    /// Writing the dead-letter copy of the message failed and will be retried.
     DeadLetterFailed(Offset),
-    /// This message blocks: the subscription, or in KeyShared its key, waits for somebody.
+    /// The poison message now blocks the subscription, or only its key in `KeyShared`.
     Blocked(Offset),
-    /// The policy dropped this message.
+    /// The poison message was discarded by the `drop` policy.
     Dropped(Offset),
-    /// No attached consumer wants this message's key; it was skipped.
+    /// The message was skipped because its key matches no attached consumer's filters.
     Unmatched(Offset),
-    /// Offsets that the log does not have were skipped.
+    /// A range of offsets was skipped because it is missing from the log.
     Gap {
         /// First skipped offset.
         first: Offset,

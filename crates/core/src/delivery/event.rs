@@ -1,279 +1,261 @@
-//! What a subscription is told: the inputs of [`Subscription::step`](super::Subscription::step).
+//! The inputs of [`DeliveryEngine::step`](super::DeliveryEngine::step).
 //!
-//! Events come from the log, from streams and from clients, in any order and with any numbers in
-//! them. What they mean is decided in the `on_*` files.
+//! Events come from the log, from consumer streams and from clients, in any order and with
+//! untrusted values. The `on_*` modules handle them.
 //!
-//! Law: no event makes the engine panic; one that does not fit the state changes nothing.
+//! Invariant: no event makes the engine panic, and an event that does not fit the current state is
+//! ignored.
 
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
 use crate::task::{QueuePolicy, Task};
 use std::sync::Arc;
 
-/// Something happened that may move the subscription.
+/// An input to a subscription's delivery engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The log's visible end moved.
+    /// The readable end of the log advanced.
     Tail {
-        /// One past the last message.
+        /// The offset after the last message.
         next: Offset,
     },
-    /// No message has these offsets, and none will: a power loss took them after they were
-    /// promised. They are no backlog, and reading passes over them. To be told before the tail moves
-    /// past them, and again to an engine that starts anew.
+    /// A range of offsets will never have messages, because a power loss destroyed them after they
+    /// were assigned. The range is skipped and does not count as backlog. Report it before the tail
+    /// moves past it, and again to each new engine.
     Gap {
-        /// The first of them.
+        /// The first missing offset.
         first: Offset,
-        /// One past the last of them.
+        /// The offset after the last missing one.
         end: Offset,
     },
-    /// The answer to [`Effect::Fetch`](super::Effect::Fetch).
+    /// The result of [`EngineEffect::Fetch`](super::EngineEffect::Fetch).
     Fetched {
-        /// The messages, in offset order. An offset from where the fetch began up to `next` that
-        /// is not here is not in the log: it is skipped, recorded and noted as a gap.
+        /// The messages read, in offset order. Any other offset between the start of the fetch and
+        /// `next` is missing from the log, and is skipped and reported as a gap.
         items: Vec<Item>,
-        /// Where reading goes on.
+        /// The offset at which the next fetch starts.
         next: Offset,
     },
-    /// The log could not be read; the engine asks again after a second.
+    /// Reading the log failed. The engine retries after one second.
     FetchFailed,
-    /// The answer to [`Effect::Refetch`](super::Effect::Refetch).
+    /// The result of [`EngineEffect::Refetch`](super::EngineEffect::Refetch).
     Refetched {
-        /// Where the read began.
+        /// The first offset of the refetch request.
         from: Offset,
-        /// The messages, in offset order. An offset from `from` up to `next` that is not here is
-        /// not in the log any more: it is skipped, recorded and noted as a gap.
+        /// The messages read, in offset order. Any other offset in `from..next` is no longer in the
+        /// log, and is skipped and reported as a gap.
         items: Vec<Item>,
-        /// One past the last offset that was read; what was wanted from there on is asked again.
+        /// The offset after the last one read. Requested offsets from here on are requested again.
         next: Offset,
     },
-    /// A message could not be read again; the engine asks again after a second.
+    /// Reading evicted messages from the log failed. The engine retries after one second.
     RefetchFailed {
-        /// Where the read began.
+        /// The first offset of the refetch request.
         from: Offset,
     },
-    /// A consumer subscribed. The same one again refreshes its filters.
+    /// A consumer subscribed. If it is already attached, its key filters are replaced.
     Attached {
-        /// Who.
         consumer: ConsumerId,
-        /// Patterns of the keys it wants (KeyShared only); none means everything.
+        /// Glob patterns for the keys that the consumer accepts (`KeyShared` only). Empty means all
+        /// keys.
         key_filters: Vec<String>,
     },
-    /// A consumer's stream is open. It replaces an earlier stream of this consumer, whose
-    /// `Drained` and `Closed` must not be sent any more.
+    /// A consumer opened a stream. It replaces any earlier stream of that consumer, for which the
+    /// driver must no longer report `Drained` or `Closed`.
     Opened {
-        /// Whose.
         consumer: ConsumerId,
-        /// Messages that its queue takes.
+        /// Capacity of the stream's send queue, in messages.
         room: u32,
     },
-    /// The client of a consumer whose stream is open takes messages ahead of its application and
-    /// cannot say which of them the application has: what it took is an attempt, and its time
-    /// runs, only when the application can have seen it.
-    ReadsAhead {
-        /// Whose.
-        consumer: ConsumerId,
-    },
-    /// The consumer is a worker: it is given no more than it runs, and each delivery is a lease that outlasts stream and
-    /// broker. To be told in one step with `Opened`.
+    /// The consumer's client library prefetches messages and cannot report which of them the
+    /// application has received. A delivery then counts as an attempt, and its ack timeout starts,
+    /// only once the application could have seen it.
+    ReadsAhead { consumer: ConsumerId },
+    /// The consumer is a task worker: it receives no more messages than it can run at once, and
+    /// each delivery is a lease that survives reconnects and broker restarts. Report this in the
+    /// same step as `Opened`.
     Works {
-        /// Who.
         consumer: ConsumerId,
-        /// Most messages that it holds.
+        /// Maximum number of messages that the worker may hold at once.
         concurrency: u32,
     },
-    /// A worker does not take what is [stranded](super::Subscription::stranded) in its queue. The driver has made all entries of
-    /// that void; they are drained when the worker has room again, and until then it is given nothing.
-    Busy {
-        /// Who.
-        consumer: ConsumerId,
-    },
-    /// A worker that came back has spoken of all that it holds. What else was granted to it before never arrived.
-    Reclaimed {
-        /// Who.
-        consumer: ConsumerId,
-    },
-    /// The connection took messages out of the stream's queue, in delivery order.
-    Drained {
-        /// Whose stream.
-        consumer: ConsumerId,
-        /// How many.
-        count: u32,
-    },
+    /// A worker is not reading the messages [stranded](super::DeliveryEngine::stranded) in its send
+    /// queue, so they are offered to other workers. The driver has already cancelled those entries.
+    /// The worker receives nothing until it drains them.
+    Busy { consumer: ConsumerId },
+    /// A reconnected worker has renewed all leases that it holds. Its other leases are for
+    /// deliveries that never reached it, and are released.
+    Reclaimed { consumer: ConsumerId },
+    /// The connection took messages from a consumer's send queue, in delivery order.
+    Drained { consumer: ConsumerId, count: u32 },
     /// A consumer's stream ended.
     Closed {
-        /// Whose.
         consumer: ConsumerId,
-        /// Whether it said goodbye: then what it held was not an attempt.
+        /// Whether the consumer closed gracefully. If so, its unacknowledged deliveries do not
+        /// count as attempts.
         clean: bool,
     },
-    /// A consumer is gone for good, with its stream and its key filters.
-    Detached {
-        /// Who.
-        consumer: ConsumerId,
-    },
-    /// A client finished with a message.
+    /// A consumer was removed from the subscription, together with its stream and key filters.
+    Detached { consumer: ConsumerId },
+    /// A client acknowledged a message.
     Acked {
-        /// Which.
         offset: Offset,
-        /// For which delivery, where the wire can say so.
+        /// The delivery attempt being acknowledged, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
     },
-    /// A client failed on a message.
+    /// A client negatively acknowledged a message.
     Nacked {
-        /// Which.
         offset: Offset,
-        /// For which delivery, where the wire can say so.
+        /// The delivery attempt that failed, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
-        /// Shortest delay before it comes again, in milliseconds.
+        /// Minimum redelivery delay requested by the client, in milliseconds.
         delay_ms: Option<u64>,
-        /// The client's own words.
+        /// The failure reason given by the client.
         reason: Option<String>,
     },
-    /// A client needs more time for a message that it has, or shows that it is alive.
+    /// A client asked to extend the lease of an in-flight message.
     Extended {
-        /// Which.
         offset: Offset,
-        /// For which delivery, where the wire can say so.
+        /// The delivery attempt to extend, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
-        /// How long from now on it may hold it, in milliseconds; bounded by
-        /// [`Config`](super::Config). 0 gives it back at once, and the delivery does not count.
+        /// Requested lease time from now, in milliseconds, limited by
+        /// [`EngineConfig`](super::EngineConfig). 0 releases the message immediately, without
+        /// counting the attempt.
         by_ms: u64,
     },
-    /// As `Extended`, by a client that is to keep the message through a restart; it may say how far it has come.
+    /// A client sent a heartbeat for a task, optionally with a checkpoint or status. It extends the
+    /// lease like `Extended`, and always journals it so that it survives a restart.
     Reported {
-        /// Which.
         offset: Offset,
-        /// For which delivery, where the wire can say so.
+        /// The delivery attempt that the heartbeat is for, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
-        /// What it says.
         report: Box<Report>,
     },
-    /// A task is to wait until somebody resumes it. A delivery that is out ends, and does not count.
+    /// A task is suspended until it is resumed. A delivery in flight ends and does not count as an
+    /// attempt.
     Parked {
-        /// Which.
         offset: Offset,
-        /// For which delivery, where its worker says so.
+        /// The current delivery attempt, if the request comes from the worker that holds it.
         attempt: Option<AttemptId>,
-        /// For what, and how long.
         park: Box<Park>,
     },
-    /// A parked task is to go on.
+    /// A parked (suspended) task is resumed and can be delivered again.
     Resumed {
-        /// Which.
         offset: Offset,
-        /// For its next deliveries.
+        /// The resume value, which is attached to the task's later deliveries.
         answer: Arc<[u8]>,
     },
-    /// A tree is cancelled. Of messages that are read from now on the driver says so itself.
+    /// A task tree was cancelled. For messages fetched later, the driver must set `is_cancelled`
+    /// itself.
     Cancelled {
-        /// Its name.
+        /// The id of the tree's root task.
         root: Arc<str>,
-        /// The task that has this name, if it is one of this log.
+        /// The offset of the root task, if it is in this topic partition.
         offset: Option<Offset>,
     },
-    /// The topic has messages with queue attributes, or a policy to the same effect. It stays so.
+    /// The topic uses scheduling attributes or settings, such as priorities, so messages may be
+    /// delivered out of log order. This cannot be undone.
     Reorders,
-    /// Clients that read ahead use leases on this topic: what they are given is recorded, as for workers. It stays so.
+    /// Prefetching clients extend leases on this topic, so their deliveries are journaled as
+    /// leases, like those of workers. This cannot be undone.
     UsesLeases,
-    /// The topic's policy for its tasks is another one now.
+    /// The topic's queue policy changed.
     QueueChanged(Arc<QueuePolicy>),
-    /// The dead-letter copy is as durable as its topic promises.
-    DeadLettered {
-        /// Of which message.
-        offset: Offset,
-    },
+    /// The dead-letter copy of a message was written as durably as the dead-letter topic requires.
+    DeadLettered { offset: Offset },
     /// The dead-letter copy could not be written.
     DeadLetterFailed {
-        /// Of which message.
         offset: Offset,
-        /// Why, for people.
+        /// A human-readable description of the write error.
         reason: String,
     },
-    /// The failure policy is another one now.
+    /// The subscription's failure policy changed.
     PolicyChanged(FailurePolicy),
-    /// `max_unacked_messages` is another one now; 0 counts as 1. The look-ahead grows with it.
+    /// `max_unacked_messages` changed; 0 is treated as 1. The look-ahead grows with it.
     WindowChanged(u32),
-    /// `max_subscription_dispatch_rate` is another one now; 0 is no limit.
+    /// `max_subscription_dispatch_rate` changed; 0 means unlimited.
     RateChanged(u32),
-    /// Everything below `to` is gone from the log, because somebody wanted it so: it counts as finished,
-    /// whoever has it. What is above stays as it is.
+    /// The topic was purged up to `to`. All earlier messages count as finished, even those in
+    /// flight. Later messages are unaffected.
     Purged {
-        /// The first message that is left.
+        /// The first offset that remains after the purge.
         to: Offset,
     },
-    /// Somebody put the cursor by hand.
+    /// The subscription's cursor was moved by a seek.
     Seek {
-        /// The first message to deliver.
+        /// The first offset to deliver after the seek.
         to: Offset,
     },
-    /// The moment of [`next_deadline`](super::Subscription::next_deadline) has come.
+    /// The time returned by [`next_deadline`](super::DeliveryEngine::next_deadline) has been
+    /// reached.
     Deadline,
 }
 
-/// What the engine needs to know of a message.
+/// The metadata of a message read from the log. The delivery engine never sees the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Item {
-    /// Where it is in the log.
     pub offset: Offset,
-    /// Its routing key, else its producer's name; where the engine [is fair](super::Subscription::is_fair), its
-    /// fairness key.
+    /// The message's routing key, or its producer's name if it has none. If the engine [schedules
+    /// fairly](super::DeliveryEngine::is_fair), this is the fairness key.
     pub key: Arc<str>,
-    /// Bytes of its body.
+    /// Size of the message body in bytes.
     pub len: u32,
-    /// What it asks of its queue, if anything.
+    /// The task options from the message's attributes, if it has any.
     pub task: Option<Box<Task>>,
 }
 
-/// What a client says of a task that it is still at.
+/// The heartbeat that a client sends for a task that it is still running.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
-    /// How long from now on it may hold it, in milliseconds; 0 is as long as a new delivery, or as before if that is longer.
+    /// Requested lease time from now, in milliseconds. 0 means the ack timeout or the remaining
+    /// lease time, whichever is longer.
     pub by_ms: u64,
-    /// Replaces the last one.
+    /// A new checkpoint that replaces the task's previous one.
     pub checkpoint: Option<Arc<[u8]>>,
-    /// The same.
+    /// A new status text that replaces the task's previous one.
     pub status: Option<Arc<str>>,
 }
 
-/// How a task is to wait.
+/// The options for parking (suspending) a task.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Park {
-    /// What for, for people.
+    /// A human-readable description of what the task is waiting for.
     pub reason: Arc<str>,
-    /// How long at most, in milliseconds.
+    /// Time after which the task resumes automatically, in milliseconds.
     pub timeout_ms: Option<u64>,
-    /// What it is resumed with after that.
+    /// The resume value that is used if the timeout expires.
     pub default: Arc<[u8]>,
 }
 
-/// Which delivery of a message somebody speaks of. Only the native wire can say.
+/// Identifies one delivery of a message. Only clients of the native protocol send it.
 ///
-/// The number alone would not do: a delivery that was given back uncounted has the number of the
-/// next one, and a seek starts the numbers anew.
+/// The attempt number alone is ambiguous: a released delivery has the same number as the next one,
+/// and a seek resets the numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttemptId {
-    /// The attempt's number, as delivered.
+    /// The attempt number that was sent with the delivery.
     pub number: u32,
-    /// Who speaks.
+    /// The consumer that received the delivery.
     pub consumer: ConsumerId,
-    /// [`Subscription::epoch`](super::Subscription::epoch) at the time of the delivery, or that of its lease.
+    /// The [engine's epoch](super::DeliveryEngine::epoch) at the time of the delivery, or the
+    /// lease's epoch if the delivery has a lease.
     pub epoch: u32,
 }
 
-/// What became of an event. Only what clients say has more than one answer.
+/// The delivery engine's result for one event. Events that do not come from clients always yield
+/// `Applied`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// It took effect.
+    /// The event took effect.
     Taken,
-    /// There was nothing to do: an ack or nack without an attempt, for a message that is settled,
-    /// unknown or not out. The compatible wire says OK to it.
+    /// The ack or nack named no delivery attempt, and its message is already finished, unknown or
+    /// not in flight. The compatible API reports success.
     Unchanged,
-    /// The speaker holds this delivery no more, and nothing changed: lost is lost.
+    /// The client no longer holds this delivery, so the request was ignored.
     Stale,
-    /// The speaker holds the message for so long from now on.
+    /// The lease was extended.
     Extended {
-        /// What was granted, in milliseconds; less than asked when a bound was reached.
+        /// Granted lease time from now, in milliseconds. Less than requested if a limit applied.
         for_ms: u64,
     },
 }

@@ -1,34 +1,32 @@
-//! Which messages fail, for people who look: what holds a key or the subscription first.
-//!
-//! Law: it only looks; a list is as long as its caller says.
+//! Lists the failing messages of a subscription, for diagnostics.
 
 use super::Subscription;
 use super::slot::{Slot, State};
 use crate::ids::{Offset, Tick};
 use std::sync::Arc;
 
-/// A message that failed and is not finished.
+/// An unfinished message with at least one failed delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failing {
-    /// The message.
     pub offset: Offset,
-    /// KeyShared: its key, where the message has been read since the last restart.
+    /// The message's key, if the subscription tracks keys and has read the message since the last
+    /// restart.
     pub key: Option<Arc<str>>,
-    /// Deliveries made.
+    /// Number of delivery attempts so far.
     pub attempts: u32,
-    /// Why the last one failed.
+    /// The reason why the last delivery failed.
     pub reason: String,
-    /// Whether it failed for good and holds its key or the subscription.
+    /// Whether the message has exhausted its redeliveries and blocks its key or the subscription.
     pub blocked: bool,
-    /// How long it has been blocking, in milliseconds, where that is known.
+    /// How long the message has been blocking, in milliseconds, if known.
     pub for_ms: Option<u64>,
-    /// When its next delivery is due, in milliseconds from now, where it waits for one.
+    /// Milliseconds until the next redelivery, if one is scheduled.
     pub in_ms: Option<u64>,
 }
 
 impl Subscription {
-    /// The messages that failed and are not finished: those that block first, then by offset; at
-    /// most `len_max`. Costs as much as there are failures.
+    /// Returns up to `len_max` unfinished messages that have failed: blocking ones first, then the
+    /// rest by offset. Takes time linear in the number of failed messages.
     pub fn failing(&self, now: Tick, len_max: usize) -> Vec<Failing> {
         let failures = || self.progress.failures().filter(|(_, a)| a.count > 0 || a.blocked);
         let blocked = failures().filter(|(_, attempts)| attempts.blocked);

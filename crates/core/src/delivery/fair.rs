@@ -1,11 +1,13 @@
-//! The gate of a Shared subscription whose tasks have priorities, or keys with shares and limits.
+//! The dispatcher for `Shared` subscriptions whose tasks have priorities, or fairness keys with
+//! weights and limits.
 //!
-//! Each key has a lane, with a list for each priority. Within a priority, lanes take turns by start-time fair queueing
-//! (Goyal, Vin, Cheng 1996): a delivery moves its lane back by cost over weight, and the lane that is least far back goes
-//! next. Weighted priorities share by the same rule. A rate is a token bucket, kept as the time at which it is full again.
+//! Each key has a queue with one list per priority. Within a priority, keys are served by
+//! start-time fair queueing (Goyal, Vin, Cheng 1996): a delivery advances its key's virtual time by
+//! cost divided by weight, and the key with the lowest virtual time is next. Weighted priorities
+//! use the same rule. A rate limit is a token bucket, stored as the time at which it is full again.
 //!
-//! Law: a lane is in line exactly while it has something ready and its limits let that go; so a key at its limit costs the
-//! others nothing.
+//! Invariant: a key is scheduled exactly while it has a ready message and is within its limits, so
+//! a throttled key does not slow down the others.
 
 use super::bodies::READ_LEN_MAX;
 use super::list::List;
@@ -15,15 +17,16 @@ use crate::task::{KeyLimits, Priorities, Priority, QueuePolicy, Task};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Ready messages among which it chooses; later ones are read as these go.
+/// Number of messages that fair scheduling reads ahead and chooses among.
 pub(super) const FAIR_LOOKAHEAD: u32 = 1 << 20;
 
 const LEVELS: usize = Priority::ALL.len();
-/// How far a cost of 1 moves a lane of weight 1: every weight up to 16 divides it.
+/// Virtual time charged for a cost of 1 at weight 1. It is divisible by every weight up to 16.
 const STRIDE: u128 = 720_720;
 const NANOS_PER_MS: u128 = 1_000_000;
 
-/// A place in line: virtual time, then order of arrival.
+/// A key's position in the schedule: its virtual start time, then its arrival number as a
+/// tie-breaker.
 type Place = (u128, u64);
 
 #[derive(Debug, Clone, Default)]
@@ -32,40 +35,41 @@ pub(super) struct Fair {
     numbers: BTreeMap<Arc<str>, KeyId>,
     lanes: Vec<Lane>,
     unused: Vec<KeyId>,
-    /// Priority and cost, by slot.
+    /// Priority and cost of each message, indexed by slot id.
     ranks: Vec<(Priority, u32)>,
     levels: [Level; LEVELS],
-    /// Virtual time among the levels.
+    /// The virtual clock for weighted scheduling among priority levels.
     clock: u128,
     arrivals: u64,
-    /// Lanes that wait for their buckets.
+    /// When each rate-limited or empty key must be checked again.
     timers: BTreeSet<(Tick, KeyId)>,
     now: Tick,
-    /// Nothing goes.
+    /// Whether dispatching is paused for all keys.
     is_shut: bool,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Level {
     line: BTreeMap<Place, KeyId>,
-    /// Virtual time among its lanes.
+    /// The virtual clock for scheduling among the keys of this priority level.
     clock: u128,
-    /// Its own next turn among the levels.
+    /// The virtual time of this priority level's next turn.
     next: u128,
 }
 
 #[derive(Debug, Clone)]
 struct Lane {
     key: Arc<str>,
-    /// What its latest messages have said.
+    /// The limits requested in the attributes of this key's latest messages.
     asked: KeyLimits,
     ready: [List; LEVELS],
-    /// Its next turn at each level, and its arrival in that line; 0 while it is not in it.
+    /// The key's schedule position for each priority level. The arrival number is 0 while the key
+    /// is not scheduled there.
     places: [Place; LEVELS],
-    /// Its slots, and those of them that consumers have.
+    /// Number of tracked messages with this key. `out` counts those that are queued or in flight.
     held: u32,
     out: u32,
-    /// When its bucket is full again, in nanoseconds.
+    /// When the key's token bucket is full again, in nanoseconds.
     full_at: u128,
     timer: Option<Tick>,
 }
@@ -82,7 +86,8 @@ impl Fair {
         }
     }
 
-    /// The number of a key. A message of it must enter next.
+    /// Returns the id of `key`, allocating one if needed. The caller must then add a message with
+    /// this key.
     pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
         if let Some(known) = self.numbers.get(key) {
             return *known;
@@ -110,7 +115,7 @@ impl Fair {
         Arc::clone(&self.lanes[id as usize].key)
     }
 
-    /// Takes in a message, in whatever state it is.
+    /// Adds a message in any state to its key's queue.
     pub fn enter(&mut self, slots: &mut Slots, id: SlotId, task: Option<&Task>) {
         let slot = *slots.get(id);
         let rank = task.map_or_else(Default::default, |task| (task.priority, task.cost));
@@ -137,7 +142,7 @@ impl Fair {
         self.refresh(slot.key);
     }
 
-    /// What was out before goes before the others of its key.
+    /// Requeues a previously dispatched message ahead of the others with the same key and priority.
     pub fn come_back(&mut self, slots: &mut Slots, id: SlotId) {
         let list = self.list(slots, id);
         list.insert_before(slots, id, list.first);
@@ -149,14 +154,15 @@ impl Fair {
         self.refresh(slots.get(id).key);
     }
 
-    /// A consumer has one more of this key, or one less.
+    /// Increments or decrements the number of a key's messages that are queued or in flight.
     pub fn set_out(&mut self, key: KeyId, is_out: bool) {
         let lane = &mut self.lanes[key as usize];
         lane.out = if is_out { lane.out + 1 } else { lane.out - 1 };
         self.refresh(key);
     }
 
-    /// Has a key pay for the delivery of [`first`](Self::first), which must be taken next.
+    /// Charges the message's cost to its key's virtual time and rate limit. `id` must come from
+    /// [`first`](Self::first) and must be dispatched next.
     pub fn charge(&mut self, slots: &Slots, id: SlotId) {
         let (priority, cost) = self.ranks[id as usize];
         let (rank, cost) = (priority as usize, u128::from(cost.max(1)));
@@ -174,7 +180,8 @@ impl Fair {
         }
     }
 
-    /// Moves its clock, and says whether anything may go at all.
+    /// Advances the dispatcher's clock, reschedules keys whose rate limit has recovered, and pauses
+    /// or resumes dispatching.
     pub fn wake(&mut self, now: Tick, is_shut: bool) {
         (self.now, self.is_shut) = (now, is_shut);
         while let Some(&(_, key)) = self.timers.first().filter(|(at, _)| *at <= now) {
@@ -186,7 +193,7 @@ impl Fair {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// The message whose turn it is.
+    /// Returns the next message to dispatch under priority and fair scheduling.
     pub fn first(&self) -> Option<SlotId> {
         let mut waiting =
             (0..LEVELS).filter(|rank| !self.is_shut && !self.levels[*rank].line.is_empty());
@@ -200,7 +207,8 @@ impl Fair {
         Some(self.lanes[*key as usize].ready[rank].first)
     }
 
-    /// [`first`](Self::first), and those that are likely to follow it.
+    /// Returns the message `first` and those likely to be dispatched after it, so that their bodies
+    /// can be read together.
     pub fn upcoming(&self, slots: &Slots, first: SlotId) -> Vec<SlotId> {
         let rank = self.ranks[first as usize].0 as usize;
         let lanes = self.levels[rank].line.values().take(READ_LEN_MAX as usize);
@@ -210,14 +218,14 @@ impl Fair {
         heads.flat_map(|head| std::iter::successors(Some(head), behind).take(of_each)).collect()
     }
 
-    /// What keeps the messages of a key from going, if its limits do.
+    /// Returns the concurrency or rate limit that currently holds back a key, if any.
     pub fn limit(&self, key: KeyId) -> Option<KeyLimit> {
         let lane = &self.lanes[key as usize];
         let limits = self.policy.limits(&lane.key).or(lane.asked);
         if let Some(max) = limits.concurrency.filter(|max| lane.out >= *max) {
             return Some(KeyLimit::Concurrency { max });
         }
-        // One token is enough: what costs more overdraws the bucket, and the next one waits longer.
+        // One token is enough: a costlier message overdraws the bucket, which delays the next one.
         let rate = limits.rate?;
         let all_but_one =
             nanos(rate.period_ms) - nanos(rate.period_ms) / u128::from(rate.count.max(1));
@@ -229,7 +237,8 @@ impl Fair {
         &mut self.lanes[slots.get(id).key as usize].ready[self.ranks[id as usize].0 as usize]
     }
 
-    /// Puts a lane where it belongs now: into lines, among the timers, or away.
+    /// Updates a key's schedule positions and timer after its state changed, and frees the key once
+    /// it is unused.
     fn refresh(&mut self, key: KeyId) {
         let limit = self.limit(key);
         let lane = &mut self.lanes[key as usize];
@@ -238,7 +247,8 @@ impl Fair {
             let (is_in_line, belongs) = (place.1 > 0, limit.is_none() && !ready.is_empty());
             if belongs && !is_in_line {
                 self.arrivals += 1;
-                // A round behind the present turn, or a stream of new keys would keep the clock from ever moving.
+                // Start one round after the current turn. Otherwise a stream of new keys would keep
+                // the virtual clock from advancing.
                 *place = (
                     if place.0 > level.clock { place.0 } else { level.clock + STRIDE },
                     self.arrivals,
@@ -250,7 +260,8 @@ impl Fair {
             }
         }
         let timer = match limit {
-            // Its bucket is remembered until a new one would be the same.
+            // Keep an empty key until its bucket has refilled, so that the rate limit cannot be
+            // reset.
             _ if lane.held == 0 => Some(tick(lane.full_at)).filter(|full| self.now < *full),
             Some(KeyLimit::Rate { in_ms }) => Some(self.now.after_ms(in_ms)),
             Some(KeyLimit::Concurrency { .. }) | None => None,
@@ -264,23 +275,23 @@ impl Fair {
             self.unused.push(key);
         }
         if self.numbers.is_empty() {
-            // A peak is over: its memory goes back.
+            // Release the memory left over from a burst.
             (self.lanes, self.unused, self.ranks) = Default::default();
         }
     }
 }
 
-/// Why the tasks of a key wait.
+/// The limit that currently holds back the tasks of a fairness key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyLimit {
-    /// As many run as may.
+    /// The key has reached its maximum number of running tasks.
     Concurrency {
-        /// How many.
+        /// The key's concurrency limit.
         max: u32,
     },
-    /// Its bucket is empty.
+    /// The key has reached its rate limit.
     Rate {
-        /// When the next may go, in milliseconds from now.
+        /// Milliseconds until the key's next task may be delivered.
         in_ms: u64,
     },
 }

@@ -1,9 +1,10 @@
-//! Reading ahead: when to fetch, and what to take in.
+//! Reads ahead from the log: decides when to fetch and which fetched messages to track.
 //!
-//! Nothing is read while nobody listens, so that an idle subscription holds nothing. Fetches are
-//! of some size, unless they reach the end of the log.
+//! Nothing is read while no consumer has an open stream, so an idle subscription uses no memory for
+//! messages. A fetch has a minimum size unless it reaches the end of the log.
 //!
-//! Law: an offset that was read over is held, deferred, finished, or recorded as skipped.
+//! Invariant: every offset before the read position is tracked in a slot, deferred, finished, or
+//! recorded as skipped.
 
 use super::deferred::DEFERRED_MAX;
 use super::gate::{Appetite, Gate};
@@ -12,17 +13,17 @@ use super::slot::SlotId;
 use super::{Effect, Item, Note, Step, Subscription};
 use crate::ids::{Offset, Tick};
 
-/// Most messages of one fetch.
+/// Maximum number of messages per fetch from the log.
 const FETCH_LEN_MAX: u32 = 1_024;
-/// Fewest messages worth a fetch that does not reach the end of the log.
+/// Minimum number of messages per fetch, unless the fetch reaches the end of the log.
 const FETCH_LEN_MIN: u32 = 64;
-/// Messages that KeyShared holds unless configured otherwise. A key that stands still may have so
-/// many behind it; those of other keys pass by until then.
+/// Default look-ahead of a `KeyShared` subscription, in messages. Other keys keep flowing until
+/// this many messages have accumulated behind blocked keys.
 pub const LOOKAHEAD_MAX: u32 = 65_536;
-/// Delay before a failed fetch is tried again, in milliseconds.
+/// Delay before a failed log read is retried, in milliseconds.
 pub(super) const FETCH_RETRY_MS: u64 = 1_000;
 
-/// Where reading stands.
+/// A subscription's read position in the log, with its outstanding fetch or retry time.
 #[derive(Debug, Clone)]
 pub(super) struct Reader {
     next: Offset,
@@ -30,12 +31,12 @@ pub(super) struct Reader {
     retry: Option<Tick>,
 }
 
-/// A fetch that is not answered.
+/// A log fetch that has been requested but has not completed.
 #[derive(Debug, Clone, Copy)]
 struct Pending {
     from: Offset,
     asked: Tick,
-    /// The cursor was moved meanwhile: the answer is of no use.
+    /// Whether a seek happened after the request, so that the result must be discarded.
     is_void: bool,
 }
 
@@ -52,21 +53,21 @@ impl Reader {
         }
     }
 
-    /// The fetch failed: it is tried again later.
+    /// Handles a failed fetch by scheduling a retry.
     pub fn failed(&mut self, now: Tick) {
         if self.pending.take().is_some_and(|pending| !pending.is_void) {
             self.retry = Some(now.after_ms(FETCH_RETRY_MS));
         }
     }
 
-    /// Lifts a wait that is over.
+    /// Allows fetching again if the retry delay has elapsed.
     pub fn wake(&mut self, now: Tick) {
         if self.retry.is_some_and(|until| until <= now) {
             self.retry = None;
         }
     }
 
-    /// The first offset that was not read.
+    /// Returns the first offset that has not been read.
     pub fn next(&self) -> Offset {
         self.next
     }
@@ -79,14 +80,14 @@ impl Reader {
         self.pending.is_some()
     }
 
-    /// When the fetch was asked for that is not answered, and where it begins.
+    /// Returns the request time and first offset of the outstanding fetch, if any.
     pub fn asked(&self) -> Option<(Tick, Offset)> {
         self.pending.map(|pending| (pending.asked, pending.from))
     }
 }
 
 impl Subscription {
-    /// Asks for more if there is more and it may be held.
+    /// Requests a fetch if the log has unread messages and the look-ahead has capacity for them.
     pub(super) fn fetch(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let lookahead_max = self.config.lookahead_max.max(1);
         let room = self.room_to_fetch();
@@ -105,7 +106,7 @@ impl Subscription {
         out.push(Effect::Fetch { from, max });
     }
 
-    /// How many more messages may be held.
+    /// Returns how many more messages the look-ahead can hold.
     pub(super) fn room(&self) -> u32 {
         let held =
             self.slots.len() + self.deferred.recalled.len() - self.delayed_outside() as usize;
@@ -116,15 +117,17 @@ impl Subscription {
         if self.deferred.len() < DEFERRED_MAX { self.room().min(FETCH_LEN_MAX) } else { 0 }
     }
 
-    /// Whether it has yet to read what gathered while nobody listened, before it can know what goes first.
+    /// Returns whether fair scheduling must first read more of the backlog, which built up without
+    /// consumers, to know which message has the highest priority.
     pub(super) fn is_catching_up(&self) -> bool {
         self.is_fair()
             && self.progress.first_unfinished(self.reader.next) < self.horizon
             && self.room_to_fetch() >= FETCH_LEN_MIN
     }
 
-    /// Whether more is wanted, and the bodies that are held leave room for it. A consumer that has
-    /// nothing to do is reason enough: bodies that cannot go are evicted.
+    /// Returns whether to fetch more, given the dispatcher's demand and the body cache. An idle
+    /// consumer justifies a fetch even if the cache is full, because undeliverable bodies are
+    /// evicted.
     fn is_hungry(&self) -> bool {
         let window_max = self.config.window_max.max(1);
         let appetite = self.gate.appetite(window_max.max(FETCH_LEN_MIN));
@@ -145,7 +148,8 @@ impl Subscription {
     ) {
         let pending = self.reader.pending.filter(|pending| !pending.is_void && pending.from < next);
         let Some(Pending { from, .. }) = pending else {
-            // Not asked for, asked for before a seek, or no way forward: a failed read.
+            // Treat a result as a failed read if it was not requested, predates a seek, or makes no
+            // progress.
             self.reader.failed(now);
             items.iter().for_each(|item| self.refuse(item.offset, out));
             return;
@@ -167,7 +171,8 @@ impl Subscription {
         self.skip(expected, next, out);
     }
 
-    /// Takes in a message of the log, with the failures that a restart remembers.
+    /// Starts tracking a message read from the log, and restores its recorded attempts and
+    /// redelivery delay.
     pub(super) fn take_in(
         &mut self,
         now: Tick,
@@ -202,7 +207,8 @@ impl Subscription {
         }
     }
 
-    /// Whether a message that was read is to have a slot. If not, it has one already, or is finished or deferred.
+    /// Returns whether a message that was just read needs a slot. It does not if it already has
+    /// one, or is finished or deferred. Applies cancellation and deduplication on the way.
     fn needs_slot(&mut self, item: &Item, is_recalled: bool, out: &mut Vec<Effect>) -> bool {
         let (offset, task) = (item.offset, item.task.as_deref());
         if task.is_some_and(|task| task.is_cancelled) {
@@ -227,7 +233,8 @@ impl Subscription {
         !self.stays_parked(offset, out)
     }
 
-    /// Tells a fair gate what a message is that it has taken in unread.
+    /// Gives the fair dispatcher the key and priority of a message that it tracked before reading
+    /// it, such as one restored from a lease.
     fn rank(&mut self, id: SlotId, item: &Item) {
         if let Gate::Fair(gate) = &mut self.gate {
             gate.leave(&mut self.slots, id);
@@ -236,7 +243,8 @@ impl Subscription {
         }
     }
 
-    /// The driver need not keep what is not taken in.
+    /// Releases the body of a fetched message, unless a slot already uses a cached body for that
+    /// offset.
     pub(super) fn refuse(&self, offset: Offset, out: &mut Vec<Effect>) {
         let id = self.slots.find(offset);
         if id.is_none_or(|id| !self.slots.get(id).has_body) {
@@ -244,8 +252,8 @@ impl Subscription {
         }
     }
 
-    /// Offsets that no message has count as finished, from where nothing has been read yet. That
-    /// takes no record of its own, so after a restart it may be told again.
+    /// Marks the unread part of a range of missing offsets as finished. The range gets no journal
+    /// record of its own, so it may be reported again after a restart.
     pub(super) fn on_gap(&mut self, first: Offset, end: Offset) {
         let first = first.max(self.reader.next);
         if first >= end {
@@ -259,7 +267,7 @@ impl Subscription {
         self.progress.apply(&Step::Finished { first, end });
     }
 
-    /// Passes over offsets that the log does not have: the cursor must not wait for them.
+    /// Marks offsets that are missing from the log as finished, so that the cursor can pass them.
     pub(super) fn skip(&mut self, first: Offset, end: Offset, out: &mut Vec<Effect>) {
         let mut first = self.progress.first_unfinished(first);
         while first < end {

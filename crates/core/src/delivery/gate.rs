@@ -1,12 +1,11 @@
-//! May this message go now, and which is next: the part in which subscriptions differ.
+//! Dispatchers, which decide which ready message of a subscription is delivered next.
 //!
-//! [`InOrder`] (Exclusive, Failover, Shared) lets ready messages go in offset order up to the
-//! first blocked one. [`PerKey`](super::lanes::PerKey) (KeyShared) lets one message of each key go
-//! at a time, so that whatever holds a message holds its key and nothing else. [`Fair`] takes over from
-//! [`InOrder`] in a Shared subscription once its topic has tasks that ask for another order.
+//! [`InOrderDispatcher`] (`Exclusive`, `Failover`, `Shared`) delivers in offset order up to the
+//! first blocked message. [`PerKeyDispatcher`] (`KeyShared`) delivers one message per key at a
+//! time, so a stuck message holds up only its key. [`FairDispatcher`] replaces the in-order one in
+//! a `Shared` subscription once its topic uses priorities or fairness keys.
 //!
-//! Law: no message is looked at twice without a reason, and none goes whose body the driver does
-//! not have.
+//! Invariant: a message is dispatched only while its body is cached.
 
 use super::bodies::READ_LEN_MAX;
 use super::fair::Fair;
@@ -21,20 +20,20 @@ use crate::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What to do next.
+/// A dispatcher's decision on what the engine should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     /// Send this message to this consumer.
     Send(SlotId, ConsumerId),
-    /// Nobody wants this message's key.
+    /// No consumer's filters match this message's key, so it must be skipped.
     Unmatched(SlotId),
-    /// This message could go if its body were there; see [`Gate::to_read`].
+    /// This message is next, but its evicted body must be read first; see [`Dispatcher::to_read`].
     Read(SlotId),
-    /// Nothing may go now.
+    /// No message can be dispatched now.
     Wait,
 }
 
-/// The ready messages of a subscription.
+/// Orders the ready messages of a subscription for delivery.
 #[derive(Debug, Clone)]
 pub(super) enum Gate {
     InOrder(InOrder),
@@ -56,7 +55,8 @@ impl Gate {
         }
     }
 
-    /// The number of a key; 0 where all go in order. A message of it must enter next.
+    /// Returns the id of `key`, or 0 for in-order dispatch, which ignores keys. The caller must
+    /// then add a message with this key.
     pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
         match self {
             Gate::InOrder(_) => 0,
@@ -65,7 +65,7 @@ impl Gate {
         }
     }
 
-    /// The key of a held message; empty where all go in order.
+    /// Returns the text of a key id, or an empty string for in-order dispatch, which ignores keys.
     pub fn key(&self, id: KeyId) -> Arc<str> {
         match self {
             Gate::InOrder(_) => Arc::from(""),
@@ -74,7 +74,7 @@ impl Gate {
         }
     }
 
-    /// A message was fetched. It is ready.
+    /// Adds a newly fetched message as ready for delivery.
     pub fn enter(&mut self, slots: &mut Slots, id: SlotId, task: Option<&Task>) {
         match self {
             Gate::InOrder(gate) => gate.fresh.insert(slots, id),
@@ -83,7 +83,7 @@ impl Gate {
         }
     }
 
-    /// A message that was out, or delayed, is ready again.
+    /// Makes a message ready again after a failed, released or delayed delivery.
     pub fn come_back(&mut self, slots: &mut Slots, id: SlotId, was_delayed: bool) {
         match self {
             Gate::InOrder(gate) => {
@@ -97,7 +97,7 @@ impl Gate {
         }
     }
 
-    /// A ready message is out: with a consumer, or held by its own failure.
+    /// Removes a message from the ready set, because it was dispatched, delayed or poisoned.
     pub fn take(&mut self, slots: &mut Slots, id: SlotId) {
         match self {
             Gate::InOrder(gate) => gate.remove_ready(slots, id),
@@ -106,7 +106,7 @@ impl Gate {
         }
     }
 
-    /// A message is finished or void, wherever it is.
+    /// Removes a message that the engine no longer tracks, whatever its state.
     pub fn leave(&mut self, slots: &mut Slots, id: SlotId) {
         match self {
             Gate::InOrder(gate) if slots.get(id).is_ready() => gate.remove_ready(slots, id),
@@ -118,9 +118,9 @@ impl Gate {
         }
     }
 
-    /// A message that is out blocks, or does so no more.
+    /// Records whether the poison message at `offset` blocks the messages after it.
     pub fn set_blocked(&mut self, offset: Offset, is_blocked: bool) {
-        // In KeyShared, being out is enough to hold the key.
+        // In `KeyShared`, any message that is not ready already holds up its key.
         if let Gate::InOrder(gate) = self {
             if is_blocked {
                 gate.blocked.insert(offset);
@@ -130,7 +130,7 @@ impl Gate {
         }
     }
 
-    /// A message's body is there again.
+    /// Makes a message eligible for dispatch after its evicted body was read again.
     pub fn body_came(&mut self, slots: &Slots, id: SlotId) {
         match self {
             Gate::InOrder(gate) => {
@@ -142,8 +142,8 @@ impl Gate {
         }
     }
 
-    /// What to read when the body of `id` is needed: that one, and those that follow it, where that is known and they
-    /// do not gather beyond what there is room for.
+    /// Returns the messages to refetch when the body of `id` is needed: `id` and, if predictable,
+    /// those dispatched after it. Fair dispatch adds none while the body cache is full.
     pub fn to_read(&self, slots: &Slots, id: SlotId, is_full: bool) -> Vec<SlotId> {
         let gate = match self {
             Gate::InOrder(gate) => gate,
@@ -155,22 +155,22 @@ impl Gate {
         line.range(offset..).take(READ_LEN_MAX as usize).map(|(_, id)| *id).collect()
     }
 
-    /// Consumers came, went, or changed their filters.
+    /// Reassigns keys after consumers joined, left or changed their filters.
     pub fn members_changed(&mut self, slots: &Slots) {
         if let Gate::PerKey(gate) = self {
             gate.disown(slots);
         }
     }
 
-    /// A stream has room now, or has none any more: it is full, or closed.
+    /// Records whether a consumer stream can accept messages. A full or closed stream cannot.
     pub fn room_changed(&mut self, stream: StreamNo, has_room: bool) {
         if let Gate::PerKey(gate) = self {
             gate.room_changed(stream, has_room);
         }
     }
 
-    /// The next message and its consumer. What is sent must be taken, what is unmatched finished,
-    /// what is to be read must be asked for.
+    /// Picks the next message and its consumer. The caller must act on the decision before calling
+    /// again: dispatch the message, skip it, or request its body.
     pub fn next(&mut self, slots: &Slots, members: &mut Members, streams: &Streams) -> Next {
         match self {
             Gate::InOrder(gate) => gate.next(slots, members, streams),
@@ -185,7 +185,8 @@ impl Gate {
         }
     }
 
-    /// Whether a message could go if window and consumers had room.
+    /// Returns whether a message could be dispatched if the unacked window and the consumers had
+    /// capacity.
     pub fn has_sendable(&self, slots: &Slots) -> bool {
         match self {
             Gate::InOrder(gate) => gate.first(slots).or(gate.first_due(slots)).is_some(),
@@ -194,7 +195,8 @@ impl Gate {
         }
     }
 
-    /// Whether a message goes now if the window has room: only a defect keeps this up.
+    /// Returns whether dispatch could proceed right now, given space in the unacked window. If this
+    /// stays true after a step, the engine has stalled.
     pub fn has_taker(&self, slots: &Slots, members: &Members, streams: &Streams) -> bool {
         let has_room = |c: ConsumerId| streams.of(c).is_some_and(Stream::has_room);
         match self {
@@ -212,8 +214,9 @@ impl Gate {
         }
     }
 
-    /// Whether looking further ahead may find something to send: in KeyShared while a consumer
-    /// has room and nothing of its own, or few keys have anything to send.
+    /// Returns how urgently more messages should be read from the log. `KeyShared` wants more while
+    /// a consumer with capacity has nothing to receive, or fewer than `enough` keys are
+    /// deliverable.
     pub fn appetite(&self, enough: u32) -> Appetite {
         match self {
             Gate::InOrder(_) => Appetite::Some,
@@ -222,7 +225,7 @@ impl Gate {
         }
     }
 
-    /// The message behind one that goes out, if that one keeps it from going.
+    /// Returns the next ready message with the same key as `id` in a `KeyShared` subscription.
     pub fn follower(&self, slots: &Slots, id: SlotId) -> Option<SlotId> {
         match self {
             Gate::InOrder(_) | Gate::Fair(_) => None,
@@ -230,7 +233,8 @@ impl Gate {
         }
     }
 
-    /// Whether a ready message has to wait for others: of its key, or whose turn it is.
+    /// Returns whether a ready message must wait for an earlier one with its key, or for its turn
+    /// in fair scheduling.
     pub fn is_behind(&self, slots: &Slots, id: SlotId) -> bool {
         match self {
             Gate::InOrder(_) => false,
@@ -240,29 +244,29 @@ impl Gate {
     }
 }
 
-/// How urgently more messages are wanted.
+/// How urgently a dispatcher needs more messages from the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Appetite {
-    /// There is enough to send.
+    /// Enough messages are ready, so no fetch is needed.
     None,
-    /// It is good to have more.
+    /// Fetch more messages if the body cache has space.
     Some,
-    /// A consumer has nothing to do.
+    /// A consumer is idle, so fetch even if the body cache is full.
     Starving,
-    /// The last message of the log may be the first to go.
+    /// Fetch as much as possible, because the newest message may have the highest priority.
     All,
 }
 
-/// Ready messages in offset order, up to the first blocked one.
+/// Dispatches ready messages in offset order, up to the first blocked message.
 #[derive(Debug, Clone)]
 pub(super) struct InOrder {
     kind: SubscriptionType,
-    /// Never out so far.
+    /// Ready messages that have not been dispatched since they were fetched.
     fresh: List,
-    /// Out before.
+    /// Messages that are ready for redelivery.
     returned: BTreeMap<Offset, SlotId>,
-    /// Delayed until now and evicted. They join the returned ones once they are read: what is late
-    /// anyway keeps nobody waiting for the disk.
+    /// Messages whose redelivery delay has ended but whose bodies are evicted. They move to
+    /// `returned` once read, so that other messages do not wait for that disk read.
     due: BTreeMap<Offset, SlotId>,
     blocked: BTreeSet<Offset>,
 }
@@ -278,14 +282,14 @@ impl InOrder {
         self.may_pass(slots.get(first).offset).then_some(first)
     }
 
-    /// What has to be read because it would be next.
+    /// Returns the evicted redelivery that would be next in offset order if its body were cached.
     fn first_due(&self, slots: &Slots) -> Option<SlotId> {
         let (offset, due) = self.due.first_key_value()?;
         let is_next = self.first(slots).is_none_or(|first| *offset < slots.get(first).offset);
         (is_next && self.may_pass(*offset)).then_some(*due)
     }
 
-    /// Whether nothing blocks before `offset`.
+    /// Returns whether no blocked message is at or before `offset`.
     fn may_pass(&self, offset: Offset) -> bool {
         self.blocked.first().is_none_or(|blocked| offset < *blocked)
     }
@@ -309,7 +313,8 @@ impl InOrder {
     }
 }
 
-/// Finds a consumer for the message whose turn it is, whatever its key.
+/// Picks a consumer for the message `first`, ignoring keys, or asks for its body if that is
+/// evicted.
 #[inline]
 fn offer(
     first: Option<SlotId>,

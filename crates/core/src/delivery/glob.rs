@@ -1,12 +1,13 @@
-//! Key filters: `*` stands for any run of bytes, `?` for exactly one byte, all else for itself.
+//! Glob matching for key filters: `*` matches any sequence of bytes and `?` exactly one byte.
 //!
-//! Law: the time is at most pattern length times text length, for any pattern a client sends.
+//! Matching takes at most pattern length times text length steps, so untrusted patterns are safe.
 
-/// Whether the whole of `text` fits `pattern`.
+/// Returns whether all of `text` matches `pattern`.
 pub fn matches(pattern: &str, text: &str) -> bool {
     let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
     let (mut p, mut t) = (0, 0);
-    // Where to go on when a later byte does not fit: after the last star, one byte further on.
+    // The backtrack point: the pattern position after the last `*`, and the text position tried for
+    // it.
     let mut star: Option<(usize, usize)> = None;
     while t < text.len() {
         match pattern.get(p) {

@@ -1,19 +1,17 @@
-//! From an offset to its slot.
+//! Maps a message's offset to its slot.
 //!
-//! Held offsets are dense as a rule, so the index has pages of neighbours: a few bytes for each of
-//! a million messages in a row, a small page for one that is alone.
-//!
-//! Law: a page exists exactly while one of its offsets has a slot.
+//! Tracked offsets are usually dense, so the index groups them into pages. Consecutive offsets cost
+//! a few bytes each, and an isolated offset costs one small page. Empty pages are removed.
 
 use super::slot::SlotId;
 use crate::ids::Offset;
 use crate::small_map::SmallMap;
 
-/// Offsets of one page, as a power of two.
+/// Base-2 logarithm of the number of offsets per index page.
 const PAGE_BITS: u32 = 5;
 const PAGE_LEN: usize = 1 << PAGE_BITS;
 
-/// Which slot an offset has.
+/// A paged map from message offset to slot id.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Index {
     pages: SmallMap<u64, Page>,
@@ -21,7 +19,7 @@ pub(super) struct Index {
 
 #[derive(Debug, Clone)]
 struct Page {
-    /// One bit per offset that has a slot.
+    /// A bitmap of the page's offsets that have a slot.
     taken: u32,
     slots: Box<[SlotId; PAGE_LEN]>,
 }
@@ -52,7 +50,7 @@ impl Index {
         }
     }
 
-    /// The slots in offset order.
+    /// Returns the slot ids in offset order.
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.pages.values().flat_map(|page| {
             let places = (0..PAGE_LEN).filter(|place| page.taken & 1 << place != 0);

@@ -1,11 +1,11 @@
-//! KeyShared's gate: one lane per key that has messages here.
+//! The dispatcher for `KeyShared` subscriptions, with one queue for each key that has messages.
 //!
-//! The head of a lane is the next message of its key, while none of the key is out. Heads lie with
-//! the stream of the consumer that owns the key; only a change of consumers makes heads look for
-//! owners anew. The first head of each stream that has room is in front: of these the oldest goes.
+//! A key's *head* is its oldest ready message, provided that none of its messages is in flight,
+//! delayed or poisoned. Each head is assigned to the stream of the consumer that owns the key, and
+//! is reassigned only when the consumers change. The oldest head among the streams with capacity is
+//! dispatched next, at a cost logarithmic in the number of consumers.
 //!
-//! Law: at most one message of a key goes at a time, in offset order; what a delivery costs does
-//! not grow with the number of consumers, but for its logarithm.
+//! Invariant: at most one message per key is in flight, in offset order.
 
 use super::bodies::READ_LEN_MAX;
 use super::gate::{Appetite, Next};
@@ -20,29 +20,31 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
-/// All lanes.
+/// Dispatches one message per key at a time, to the consumer that owns the key.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PerKey {
-    /// By hash of the key, and through [`Lane::twin`]: numbers compare faster than texts.
+    /// Maps a key's hash to its queue, because hashes compare faster than strings. Collisions are
+    /// chained through [`KeyQueue::next_same_hash`].
     numbers: BTreeMap<u64, KeyId>,
     lanes: Vec<Lane>,
     unused: Vec<KeyId>,
-    /// Heads whose owner is to be looked up, and some that are heads no more.
+    /// Keys whose next message still needs a consumer assigned. May contain stale entries.
     fresh: VecDeque<KeyId>,
     fresh_len: usize,
-    /// By number of the stream.
+    /// The messages assigned to each consumer stream, indexed by stream id.
     owners: Vec<Owner>,
-    /// Heads that lie with owners.
+    /// Number of keys whose next message is assigned to a consumer stream.
     owned_len: usize,
-    /// The first head of each owner that has room.
+    /// The oldest assigned message of each consumer stream that has capacity.
     front: BTreeMap<Offset, StreamNo>,
-    /// How many owners have room.
+    /// Number of consumer streams that have capacity.
     roomy: usize,
-    /// Heads that wait for their bodies.
+    /// Number of keys whose next message waits for its evicted body to be read.
     reading_len: u32,
 }
 
-/// A stream, as far as it owns keys.
+/// The next message of each key that one consumer stream owns, and whether that stream has
+/// capacity.
 #[derive(Debug, Clone, Default)]
 struct Owner {
     heads: BTreeMap<Offset, KeyId>,
@@ -50,7 +52,7 @@ struct Owner {
 }
 
 impl Owner {
-    /// The head that goes next, if this owner can take it.
+    /// Returns the offset of the stream's oldest assigned message, if the stream has capacity.
     fn front(&self) -> Option<Offset> {
         let (offset, _) = self.heads.first_key_value()?;
         self.has_room.then_some(*offset)
@@ -61,25 +63,26 @@ impl Owner {
 struct Lane {
     key: Arc<str>,
     hash: u64,
-    /// The next lane whose key has the same hash.
+    /// The next queue in the hash collision chain.
     twin: Option<KeyId>,
     ready: List,
-    /// How many are out; they hold the key.
+    /// Number of the key's messages that are dispatched, delayed or poisoned. The key is held up
+    /// while this is not 0.
     out: u32,
     head: SlotId,
     place: Place,
 }
 
-/// Where a head lies.
+/// The dispatch state of the next message of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// There is no head.
+    /// The key has no message that may be dispatched.
     None,
     Fresh,
     Owned(StreamNo),
-    /// Waits for a consumer to come.
+    /// No connected consumer can receive the key's next message.
     Unowned,
-    /// Waits for its body.
+    /// The evicted body of the key's next message is being read.
     Reading,
 }
 
@@ -118,7 +121,7 @@ impl PerKey {
         id
     }
 
-    /// Gives up a lane that holds nothing.
+    /// Frees the queue of a key that has no messages left.
     fn close(&mut self, id: KeyId) {
         let Lane { hash, twin, .. } = self.lanes[id as usize];
         if let Entry::Occupied(mut first) = self.numbers.entry(hash) {
@@ -187,7 +190,7 @@ impl PerKey {
         }
     }
 
-    /// All heads that lie with a consumer, or wait for one, look for their owners anew.
+    /// Discards the consumer assignment of every key, so that it is computed again.
     pub fn disown(&mut self, slots: &Slots) {
         let mut heads: Vec<(Offset, KeyId)> = Vec::new();
         for (lane, key) in self.lanes.iter().zip(0..) {
@@ -204,7 +207,7 @@ impl PerKey {
     pub fn next(&mut self, slots: &Slots, members: &mut Members, streams: &Streams) -> Next {
         while let Some(key) = self.fresh.pop_front() {
             let lane = &self.lanes[key as usize];
-            // Each time a head lies here its key is in the queue once; so count the last.
+            // Skip stale queue entries.
             if lane.place != Place::Fresh {
                 continue;
             }
@@ -234,13 +237,14 @@ impl PerKey {
         Next::Read(head)
     }
 
-    /// The key that goes next, and to which stream.
+    /// Returns the key to dispatch next and the stream that owns it.
     fn first(&self) -> Option<(KeyId, StreamNo)> {
         let (offset, number) = self.front.first_key_value()?;
         Some((self.owners[*number as usize].heads[offset], *number))
     }
 
-    /// Heads that could go if window and consumers had room.
+    /// Returns the number of keys that could be dispatched if the unacked window and the consumers
+    /// had capacity.
     pub fn sendable(&self) -> usize {
         self.owned_len + self.fresh_len
     }
@@ -253,13 +257,13 @@ impl PerKey {
         self.fresh_len > 0 || self.first().is_some_and(may_go)
     }
 
-    /// A stream has room now, or has none any more.
+    /// Records whether a consumer stream can accept messages.
     pub fn room_changed(&mut self, stream: StreamNo, has_room: bool) {
         self.change_owner(stream, |owner| owner.has_room = has_room);
     }
 
     pub fn appetite(&self, enough: u32) -> Appetite {
-        // Whoever has room and is not in front has nothing of its own.
+        // A stream that has capacity but is not in `front` has no message assigned to it.
         if self.roomy > self.front.len() {
             Appetite::Starving
         } else if self.sendable() < enough as usize {
@@ -278,7 +282,7 @@ impl PerKey {
         self.lanes[slots.get(id).key as usize].head != id
     }
 
-    /// Brings the head of a lane up to date.
+    /// Recomputes which message of a key is next, after the key's queue changed.
     fn refresh(&mut self, slots: &Slots, key: KeyId) {
         let lane = &self.lanes[key as usize];
         let head = if lane.out == 0 { lane.ready.first } else { NIL };
@@ -292,7 +296,8 @@ impl PerKey {
         }
     }
 
-    /// Moves the head of a lane to another place.
+    /// Sets the dispatch state of a key's next message, and updates the counters and stream
+    /// assignments.
     fn put_to(&mut self, slots: &Slots, key: KeyId, place: Place) {
         let lane = &mut self.lanes[key as usize];
         let before = std::mem::replace(&mut lane.place, place);
@@ -329,7 +334,7 @@ impl PerKey {
         }
     }
 
-    /// Changes an owner, and what it has in front with it.
+    /// Applies `act` to a stream's assignments and keeps `front` and the capacity count in sync.
     fn change_owner(&mut self, number: StreamNo, act: impl FnOnce(&mut Owner)) {
         let place = number as usize;
         if place >= self.owners.len() {
@@ -347,10 +352,11 @@ impl PerKey {
     }
 }
 
-/// The same for the same key in every run, and not to be forged: clients choose the keys.
+/// Hashes a key deterministically. Collisions must be hard to construct, because clients choose the
+/// keys.
 fn hash(key: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(key.as_bytes());
-    // Tests see twins all the time, which nobody else ever does.
+    // Force collisions in tests, since they almost never occur otherwise.
     if cfg!(test) { hasher.finish() % 4 } else { hasher.finish() }
 }

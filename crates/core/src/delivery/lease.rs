@@ -1,9 +1,10 @@
-//! Leases that outlast their stream and their broker.
+//! Durable leases, which survive a consumer reconnect and a broker restart.
 //!
-//! They are those of workers, and of official clients on a topic where these ask for more time. Where the holder's stream
-//! breaks, or the engine starts anew, such a message stays in flight; it goes to another only if its holder stays away.
+//! Deliveries to task workers have such leases, as do those to upstream clients on a topic where
+//! they extend leases. If the holder's stream breaks or the engine restarts, the message stays in
+//! flight. It is redelivered only if the holder does not reconnect in time.
 //!
-//! Law: a lease is recorded exactly while its message is out with that holder.
+//! Invariant: a journaled lease exists exactly while its message is dispatched to that holder.
 
 use super::event::{Answer, AttemptId, Report};
 use super::on_extend::saturated;
@@ -13,20 +14,22 @@ use super::{Effect, Subscription};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::SubscriptionType;
 
-/// How long the holder of a lease may stay away, in milliseconds.
+/// How long a lease is kept for a disconnected consumer, in milliseconds.
 pub const AWAY_MS_MAX: u64 = 15_000;
-/// Shortest extension that is worth a record, in milliseconds.
+/// Shortest lease extension that is journaled, in milliseconds, unless an earlier extension of that
+/// lease was journaled.
 const RECORDED_MS_MIN: u64 = 10_000;
 
 impl Subscription {
-    /// The recorded lease of a message.
+    /// Returns the journaled lease of the message at `offset`, if any.
     pub fn lease(&self, offset: Offset) -> Option<&Lease> {
         self.progress.tasks().leases.get(&offset)
     }
 
-    /// The first step: what was out is out again.
+    /// Puts messages with journaled leases back in flight. Called on the engine's first step.
     pub(super) fn restore_leases(&mut self, now: Tick) {
-        // Spread, so that an engine that starts a moment later does not come to the same numbers.
+        // Scramble the start time, so that an engine started slightly later does not reuse lease
+        // epochs.
         self.lease_epoch = (self.clock.1.0 as u32).wrapping_mul(0x9e37_79b1);
         for (offset, lease) in self.progress.tasks().leases.clone() {
             self.roots.extend(lease.root.map(|root| (offset, root)));
@@ -49,7 +52,8 @@ impl Subscription {
         }
     }
 
-    /// What clients that read ahead have at this moment is theirs like what they get later.
+    /// Enables durable leases for prefetching clients, including for the messages that they already
+    /// hold.
     pub(super) fn on_uses_leases(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if std::mem::replace(&mut self.uses_leases, true) {
             return;
@@ -63,14 +67,14 @@ impl Subscription {
         }
     }
 
-    /// Records a delivery of which its holder has not spoken yet.
+    /// Journals the lease of a new delivery, which its consumer has not extended yet.
     pub(super) fn grant(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
         let Some(holder) = self.holder(id) else { return };
         let holder = AttemptId { epoch: self.lease_epoch, ..holder };
         self.record_lease(id, holder, self.wall(now), WallMs(0), out);
     }
 
-    /// Records that a message in flight is its holder's until `end`.
+    /// Journals that the lease of an in-flight message lasts until `end`.
     fn promise(&mut self, id: SlotId, end: Tick, out: &mut Vec<Effect>) {
         let Some(holder) = self.holder(id) else { return };
         let until = self.wall(end);
@@ -92,13 +96,16 @@ impl Subscription {
         self.record(TaskStep::Leased(slot.offset, lease).into(), out);
     }
 
-    /// Whether a client that cannot name its delivery has lost the lease of a message to another. It is known by its
-    /// connection, whose consumers `is_own` picks: that has some, and the holder is none of them.
+    /// Returns whether a client that cannot identify its delivery attempt has lost the message's
+    /// lease to another consumer.
     ///
-    /// A proxy may send calls over the connection of another consumer, so nobody is refused for a first delivery.
+    /// Such a client is identified by its connection, and `is_own` selects that connection's
+    /// consumers. The lease is lost if a worker holds it, or if the connection has consumers and
+    /// none of them is the holder. The second rule does not apply to a first delivery, because a
+    /// proxy may send a request over another consumer's connection.
     pub fn is_superseded(&self, offset: Offset, is_own: impl Fn(ConsumerId) -> bool) -> bool {
         let Some(lease) = self.lease(offset) else { return false };
-        // A holder without a stream may be just about to open one on that connection.
+        // A holder without a stream may be about to open one on that connection.
         let Some(holder) = self.streams.of(lease.consumer) else { return false };
         let was_out_before = lease.attempt > 1
             || self.progress.tasks().saved.get(&offset).is_some_and(|it| it.answer.is_some());
@@ -108,8 +115,11 @@ impl Subscription {
                 && self.streams.iter().any(|stream| is_own(stream.consumer)))
     }
 
-    /// Workers whose queues have something while another worker is free, each with the first ticket there. A worker of many
-    /// topics has room as far as each of them can know, even when one long task of another keeps it busy.
+    /// Returns the workers that have unread messages in their send queue while another worker is
+    /// idle, each with its oldest queue ticket.
+    ///
+    /// This happens when a worker consumes several topics: each topic's engine sees free capacity,
+    /// even if a long task from another topic occupies the worker.
     pub fn stranded(&self) -> Vec<(ConsumerId, u64)> {
         let workers = || self.streams.iter().filter(|stream| stream.concurrency.is_some());
         let may_move = !self.progress.tasks().leases.is_empty()
@@ -138,13 +148,13 @@ impl Subscription {
         }
     }
 
-    /// The holder's stream has broken.
+    /// Keeps a leased message in flight for a grace period after its consumer's stream broke.
     pub(super) fn keep_for_holder(&mut self, now: Tick, id: SlotId) {
         let last = now.after_ms(AWAY_MS_MAX);
         self.hold(id, AWAY, |until| until.min(last));
     }
 
-    /// A consumer has opened a stream: its leases count for that.
+    /// Moves a reconnected consumer's existing leases to its new stream.
     pub(super) fn inherit(&mut self, now: Tick, consumer: ConsumerId, number: StreamNo) {
         let own =
             self.progress.tasks().leases.iter().filter(|(_, lease)| lease.consumer == consumer);
@@ -161,8 +171,8 @@ impl Subscription {
         }
     }
 
-    /// Inherited leases of which a client that reads ahead has never spoken may still be in its buffer. Their time runs one after
-    /// the other, as it did before.
+    /// Treats the never-extended leases of a reconnected prefetching client as still buffered, so
+    /// that their ack timeouts start one after another as before.
     pub(super) fn inherit_ahead(&mut self, number: StreamNo) {
         let inherited = self.streams.get(number).into_iter().flat_map(|it| &it.inherited);
         let granted = |offset: &Offset| {
@@ -196,7 +206,8 @@ impl Subscription {
         }
     }
 
-    /// An extension by a client that names its deliveries. It says anew what it holds after a restart, so short ones need no record.
+    /// Extends a lease for a client that identifies its deliveries. Such a client renews its leases
+    /// after a broker restart, so short extensions are not journaled.
     pub(super) fn on_renewed(
         &mut self,
         now: Tick,

@@ -1,11 +1,11 @@
-//! Ready slots in a row, linked through the slots themselves, so that a list costs no memory
-//! of its own however long it gets.
+//! An intrusive doubly linked list of ready slots, which needs no memory beyond the slots.
 //!
-//! Law: a slot is in one list at most, and in none while it has a timer.
+//! Invariant: a slot is in at most one list, and in none while it has a timer, because timers use
+//! the same links.
 
 use super::slot::{NIL, SlotId, Slots};
 
-/// A list of ready slots, linked through the slots.
+/// A doubly linked list of ready messages, with the links stored in their slots.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct List {
     pub first: SlotId,
@@ -19,7 +19,7 @@ impl List {
         self.first == NIL
     }
 
-    /// Puts a slot at its place by offset. At the end, and before the first, that takes no search.
+    /// Inserts a slot in offset order. Inserting at either end takes constant time.
     pub fn insert(&mut self, slots: &mut Slots, id: SlotId) {
         let offset = slots.get(id).offset;
         let mut next =
@@ -30,7 +30,7 @@ impl List {
         self.insert_before(slots, id, next);
     }
 
-    /// Puts a slot before `next`; at the end if that is [`NIL`].
+    /// Inserts a slot before `next`, or at the end if `next` is [`NIL`].
     pub fn insert_before(&mut self, slots: &mut Slots, id: SlotId, next: SlotId) {
         let prev = if next == NIL { self.last } else { slots.get(next).prev };
         let slot = slots.get_mut(id);
@@ -39,7 +39,6 @@ impl List {
         self.set_prev(slots, next, id);
     }
 
-    /// Takes a slot out of the list.
     pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
         let (prev, next) = (slots.get(id).prev, slots.get(id).next);
         self.set_next(slots, prev, next);

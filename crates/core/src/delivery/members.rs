@@ -1,9 +1,7 @@
-//! The consumers of a subscription, and who of them receives the next message: the picker.
+//! The consumers of a subscription, and the choice of which one receives the next message.
 //!
-//! The reliable engine and the in-memory fan-out share this one. Whether a message may go at all
-//! is the [`gate`](super::gate)'s business.
-//!
-//! Law: a pick depends only on who is attached and open, on the turn, and on who has room.
+//! Both the reliable delivery engine and the in-memory fan-out use it. The
+//! [`dispatcher`](super::dispatcher) decides which message is next.
 
 use super::glob;
 use super::ring::Ring;
@@ -12,32 +10,33 @@ use crate::policy::SubscriptionType;
 use crate::small_map::SmallMap;
 use std::fmt;
 
-/// How long a consumer that has subscribed but not opened its stream yet counts as live, in
-/// milliseconds. Official clients open it right after.
+/// How long a consumer that has subscribed but not yet opened its stream counts as live, in
+/// milliseconds. The upstream clients open it immediately.
 pub const OPEN_GRACE_MS: u64 = 10_000;
 
 /// The consumers of one subscription.
 #[derive(Debug, Clone, Default)]
 pub struct Members {
     by_id: SmallMap<ConsumerId, Member>,
-    /// Consumers with an open stream, by place.
+    /// Consumers with an open stream, keyed by their position in the attach order.
     line: SmallMap<u64, ConsumerId>,
-    /// Next place to give.
+    /// The last position assigned in the attach order.
     next_place: u64,
-    /// Who receives everything in Exclusive and Failover; keeps it while its stream is open.
+    /// The consumer that receives all messages in `Exclusive` and `Failover`. It stays active while
+    /// its stream is open.
     active: Option<ConsumerId>,
-    /// Place of the consumer that was served last in Shared.
+    /// Attach-order position of the consumer that was served last in the `Shared` round-robin.
     served: Option<u64>,
-    /// Who owns which key, once somebody has asked.
+    /// The hash rings that assign keys to consumers, built on first use.
     rings: Option<Rings>,
 }
 
-/// The open consumers, as owners of keys.
+/// The consistent hash rings of the consumers with an open stream.
 #[derive(Debug, Clone, Default)]
 struct Rings {
-    /// Those without key filters.
+    /// The ring of consumers without key filters.
     unfiltered: Ring,
-    /// Those with key filters.
+    /// The ring of consumers with key filters.
     filtered: Ring,
 }
 
@@ -50,10 +49,10 @@ impl Rings {
 #[derive(Debug, Clone)]
 struct Member {
     key_filters: Vec<String>,
-    /// Order of attach; a consumer that loses its stream queues at the end.
+    /// The consumer's position in the attach order. It moves to the end when its stream closes.
     place: u64,
     is_open: bool,
-    /// Until when it counts as live without a stream.
+    /// The time until which the consumer counts as live although it has not opened a stream.
     expected_until: Option<Tick>,
 }
 
@@ -63,20 +62,21 @@ impl Member {
     }
 }
 
-/// Who receives a message.
+/// The result of choosing a consumer for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pick {
-    /// This consumer.
+    /// The message goes to this consumer.
     To(ConsumerId),
-    /// It would be this one, but it has no room.
+    /// This consumer should receive the message but has no capacity.
     Full(ConsumerId),
-    /// Attached consumers exist, but none of them wants this key.
+    /// Consumers are attached, but the message's key matches none of their filters.
     NoMatch,
-    /// Nobody who could receive it has an open stream: hold it (or, in memory, drop it).
+    /// No eligible consumer has an open stream. A reliable topic keeps the message, and a
+    /// non-reliable one drops it.
     NoConsumer,
 }
 
-/// Why a consumer may not join an Exclusive subscription.
+/// The error for a consumer that tries to join an `Exclusive` subscription that is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refusal {
     /// The live consumer that holds the subscription.
@@ -95,7 +95,7 @@ impl fmt::Display for Refusal {
 }
 
 impl Members {
-    /// Takes in a consumer, or refreshes the filters of one that is there.
+    /// Adds a consumer, or replaces the key filters of one that is already attached.
     pub fn attach(&mut self, now: Tick, consumer: ConsumerId, key_filters: Vec<String>) {
         let mut member = match self.by_id.remove(&consumer) {
             Some(member) => {
@@ -112,7 +112,8 @@ impl Members {
         self.by_id.insert(consumer, member);
     }
 
-    /// A consumer's stream is open. One that nobody attached counts as attached without filters.
+    /// Marks a consumer's stream as open. An unknown consumer is first attached without key
+    /// filters.
     pub fn open(&mut self, consumer: ConsumerId) {
         let mut member = self.by_id.remove(&consumer).unwrap_or_else(|| Member {
             key_filters: Vec::new(),
@@ -130,7 +131,7 @@ impl Members {
         self.elect();
     }
 
-    /// A consumer's stream is gone: it queues at the end.
+    /// Marks a consumer's stream as closed and moves the consumer to the end of the attach order.
     pub fn close(&mut self, consumer: ConsumerId) {
         let place = self.end();
         let Some(mut member) = self.by_id.remove(&consumer) else { return };
@@ -143,13 +144,14 @@ impl Members {
         self.elect();
     }
 
-    /// Forgets a consumer.
+    /// Removes a consumer from the subscription.
     pub fn detach(&mut self, consumer: ConsumerId) {
         self.close(consumer);
         self.by_id.remove(&consumer);
     }
 
-    /// Who receives the next message, of `key`, under `kind`. A [`Pick::To`] moves the turn.
+    /// Chooses the consumer for a message with `key` in a subscription of type `kind`. For
+    /// `Shared`, a successful choice advances the round-robin.
     pub fn pick(
         &mut self,
         kind: SubscriptionType,
@@ -172,7 +174,8 @@ impl Members {
         }
     }
 
-    /// Whether anybody could receive the next message under `kind`, which has no keys.
+    /// Returns whether an eligible consumer has capacity for the next message. Not for `KeyShared`
+    /// subscriptions.
     pub fn has_taker(&self, kind: SubscriptionType, has_room: impl Fn(ConsumerId) -> bool) -> bool {
         match kind {
             SubscriptionType::Shared => self.line.values().any(|consumer| has_room(*consumer)),
@@ -180,10 +183,11 @@ impl Members {
         }
     }
 
-    /// Whether `consumer` may join under `kind`.
+    /// Checks whether `consumer` may join a subscription of type `kind`.
     ///
     /// # Errors
-    /// [`Refusal`] when the subscription is Exclusive and another consumer is live.
+    /// Returns [`ExclusiveConflict`] if the subscription is `Exclusive` and another consumer is
+    /// live.
     pub fn admits(
         &self,
         kind: SubscriptionType,
@@ -200,37 +204,39 @@ impl Members {
         }
     }
 
-    /// Whether any consumer has a stream, or has just subscribed and may open one.
+    /// Returns whether any consumer has an open stream, or has just subscribed and may still open
+    /// one.
     pub fn has_live(&self, now: Tick) -> bool {
         self.live(now) > 0
     }
 
-    /// Consumers that have a stream, or have just subscribed and may open one.
+    /// Returns the number of consumers that have an open stream, or have just subscribed and may
+    /// still open one.
     pub fn live(&self, now: Tick) -> usize {
         self.by_id.values().filter(|member| is_live(member, now)).count()
     }
 
-    /// Whether any consumer has a stream.
+    /// Returns whether any consumer has an open stream.
     pub fn any_open(&self) -> bool {
         !self.line.is_empty()
     }
 
-    /// Consumers with a stream, in order of attach.
+    /// Returns the consumers with an open stream, in attach order.
     pub fn open_consumers(&self) -> impl Iterator<Item = ConsumerId> {
         self.line.values().copied()
     }
 
-    /// Attached consumers, with or without a stream.
+    /// Returns the number of attached consumers, with or without a stream.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether nobody is attached.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// Who receives everything in Exclusive and Failover.
+    /// Returns the consumer that receives all messages in an `Exclusive` or `Failover`
+    /// subscription.
     pub fn active(&self) -> Option<ConsumerId> {
         self.active
     }
@@ -248,7 +254,8 @@ impl Members {
         }
     }
 
-    /// The open consumer that owns `key`: among those that ask for it by filter, if any does.
+    /// Returns the connected consumer that owns `key`. Consumers with a matching filter take
+    /// precedence over those without filters.
     fn owner(&mut self, key: &str) -> Option<ConsumerId> {
         let by_id = &self.by_id;
         let rings = self.rings.get_or_insert_with(|| {
@@ -262,8 +269,8 @@ impl Members {
         rings.filtered.owner(key, asks).or_else(|| rings.unfiltered.owner(key, |_| true))
     }
 
-    /// Whether a consumer without a stream wants `key`, so that skipping it would be a loss; or
-    /// whether there is nobody at all, and so nobody to judge by.
+    /// Returns whether a message with `key` must be kept rather than skipped: either a disconnected
+    /// consumer accepts the key, or no consumer is connected at all.
     fn has_wisher(&self, key: &str) -> bool {
         self.line.is_empty() || self.by_id.values().any(|member| member.wants(key))
     }
@@ -360,7 +367,7 @@ mod tests {
         }
         members.open(A);
         members.open(B);
-        assert_eq!(members.active(), Some(A), "nobody is pre-empted");
+        assert_eq!(members.active(), Some(A), "the active consumer is not pre-empted");
         members.close(A);
         assert_eq!(members.active(), Some(B));
     }

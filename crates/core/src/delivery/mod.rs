@@ -1,21 +1,28 @@
-//! The subscription engine: who receives a message, when it comes back, and what becomes of it
-//! when it fails for good. One engine for Exclusive, Failover, Shared and KeyShared.
+//! The delivery engine of a subscription: dispatch, redelivery and poison message handling for
+//! `Exclusive`, `Failover`, `Shared` and `KeyShared`.
 //!
-//! A driver tells it what happened ([`Event`]) and does what it says ([`Effect`]); the engine owns
-//! no body, no stream, no file and no clock. The modes differ in two places only: the picker in
-//! [`members`] says who, the [`gate`] says whether a message may go now.
+//! The engine is a state machine without IO. Its *driver* in the broker feeds it [`EngineEvent`]s,
+//! performs the resulting [`EngineEffect`]s, and owns the message bodies, streams and clock. The
+//! subscription types differ only in how [`members`] picks a consumer and how the [`dispatcher`]
+//! picks a message.
 //!
-//! Where to look: states of a message in [`slot`], those that end by themselves in [`timers`];
-//! reading ahead in [`fetch`], reading again in [`bodies`]; what each event means in `on_ack`, `on_nack`, `on_extend`, `on_deadline`,
-//! `on_stream`, `on_change`; failures that are final in [`poison`]; the reason why nothing moves
-//! in [`why`], and whether that is a defect in [`stall`]; which messages fail in [`failing`]; what a
-//! restart knows in [`progress`]. Of tasks: [`lease`], [`deferred`], [`dedup`], the [`fair`] gate, `on_task`, what a
-//! restart knows of them in [`records`], and how one stands in [`standing`].
+//! Terms:
+//! - A message is *finished* once it is acked, dead-lettered, dropped, skipped, purged or
+//!   cancelled.
+//! - The *window* limits unacknowledged messages (`max_unacked_messages`).
+//! - The *look-ahead* limits the messages that are fetched and not finished. Each has a *slot*.
 //!
-//! Laws: a message is finished only by an ack, a durable dead-letter copy, a policy that says so,
-//! because nobody wants it, or because somebody has purged or cancelled it. Every finish and every counted failure is
-//! recorded. A step costs the logarithm of what is held, never its length, apart from changes of consumers
-//! and policy, and from cancelling.
+//! Modules:
+//! - Message states and timeouts: [`slot`], [`timers`], [`poison`].
+//! - Reading the log: [`fetch`], [`bodies`].
+//! - Event handlers: the `on_*` modules.
+//! - Journaled state: [`progress`], [`records`].
+//! - Tasks: [`lease`], [`deferred`], [`dedup`], [`fair`].
+//! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`].
+//!
+//! Invariant: every finished message and every counted failure is journaled. A step takes time
+//! logarithmic in the number of tracked messages, except for cancellations and changes of consumers
+//! or policy.
 
 mod bodies;
 mod dedup;
@@ -84,35 +91,37 @@ use std::sync::Arc;
 use stream::Streams;
 use timers::Timers;
 
-/// Bytes of bodies held for one subscription, unless configured otherwise.
+/// Default memory budget for the cached message bodies of one subscription, in bytes.
 pub const BODY_BYTES_MAX: u64 = 16 << 20;
 
-/// How a subscription works.
+/// The settings of a subscription's delivery engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Who receives a message. Never changes.
+    /// The subscription type, which never changes.
     pub kind: SubscriptionType,
-    /// What becomes of failures.
     pub policy: FailurePolicy,
-    /// `max_unacked_messages`: most messages that are out, blocked or being dead-lettered; 0 counts
-    /// as 1.
+    /// `max_unacked_messages`: the maximum number of messages that are queued for sending, in
+    /// flight, blocked or being dead-lettered. 0 is treated as 1.
     pub window_max: u32,
-    /// Most messages that are fetched and not finished, without the delayed ones; 0 counts as 1. In
-    /// KeyShared this is how many may gather behind keys that stand still before other keys stand
-    /// still too.
+    /// Maximum number of messages that are fetched and not finished, excluding those waiting for
+    /// redelivery; 0 is treated as 1. In `KeyShared`, all keys stop once this many messages have
+    /// accumulated behind blocked keys.
     pub lookahead_max: u32,
-    /// Most messages that wait for their next delivery without a place in the window.
+    /// Maximum number of messages that may wait for redelivery without counting against
+    /// `window_max`.
     pub delayed_max: u32,
-    /// Bytes of bodies beyond which those not needed soon are evicted.
+    /// Memory budget for cached message bodies, in bytes. Bodies not needed soon are evicted to
+    /// stay within it.
     pub body_bytes_max: u64,
-    /// What its topic has decided for tasks.
+    /// The topic's settings for task scheduling, deduplication and leases.
     pub queue: Arc<QueuePolicy>,
-    /// Whether it records how a message has ended that nobody acknowledged.
+    /// Whether to journal the outcome of messages that finish without an ack, such as cancelled or
+    /// dead-lettered ones.
     pub records_endings: bool,
 }
 
 impl Config {
-    /// With the usual bounds.
+    /// Creates a configuration with default look-ahead and memory limits.
     pub fn new(kind: SubscriptionType, policy: FailurePolicy, window_max: u32) -> Config {
         let mut config = Config {
             kind,
@@ -128,32 +137,32 @@ impl Config {
         config
     }
 
-    /// Whether a message that failed holds up all later ones until it is settled: where one consumer
-    /// gets one message at a time, that is what a window of one is asked for.
+    /// Returns whether a failed message holds up all later ones until it is finished. This is the
+    /// case with one active consumer and a window of 1, which users choose for strict ordering.
     pub fn keeps_order(&self) -> bool {
         let has_one_consumer =
             matches!(self.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
         has_one_consumer && self.window_max <= 1
     }
 
-    /// A larger window needs a longer look-ahead.
+    /// Sets the unacked window, and grows the look-ahead to match.
     fn set_window(&mut self, window_max: u32) {
         self.window_max = window_max;
         let lookahead_min = match self.kind {
             SubscriptionType::KeyShared => LOOKAHEAD_MAX,
-            // One window in the consumers' hands and one ready to follow it.
+            // One window in flight and one ready to follow it.
             _ => window_max.saturating_mul(2),
         };
         self.lookahead_max = self.lookahead_max.max(lookahead_min);
     }
 }
 
-/// One subscription of one topic partition.
+/// The delivery state machine of one subscription on one topic partition.
 #[derive(Debug, Clone)]
 pub struct Subscription {
     config: Config,
     progress: Progress,
-    /// One past the last message of the log.
+    /// The offset after the last message in the log.
     tail: Offset,
     members: Members,
     streams: Streams,
@@ -163,43 +172,46 @@ pub struct Subscription {
     reader: Reader,
     bodies: Bodies,
     failed_copies: BTreeMap<Offset, FailedCopy>,
-    /// Offsets that no message has: from one past the last of them to the first.
+    /// Ranges of offsets that are missing from the log, mapping each exclusive end to its start.
     gaps: BTreeMap<Offset, Offset>,
-    /// Raised by each seek.
+    /// Incremented by each seek, to invalidate earlier deliveries.
     epoch: u32,
-    /// When the first step was taken: waits of before go on from here.
+    /// Time of the engine's first step. Redelivery delays restored from the journal count from
+    /// here.
     loaded: Option<Tick>,
-    /// Below this, a message may have been out when the broker last died; 0 after a seek.
+    /// Messages below this offset may have been in flight when the broker last stopped. 0 after a
+    /// seek.
     suspect_end: Offset,
-    /// Tickets given to queued messages.
+    /// The last ticket issued to identify a send queue entry.
     tickets: u64,
-    /// Finished in this step and not recorded yet.
+    /// A range of offsets that finished in the current step and is not journaled yet.
     run: Option<(Offset, Offset)>,
-    /// Streams that read ahead and whose application has just nothing in its hands.
+    /// Streams of prefetching clients whose last in-flight message ended in the current step.
     idle: Vec<StreamNo>,
-    /// Deliveries per second.
+    /// The dispatch rate limit, in messages per second.
     rate: RateLimit,
-    /// When the rate lets the next message go, while it holds one up.
+    /// When dispatch may continue, if the rate limit is holding back a message.
     paused_until: Option<Tick>,
-    /// The last reading of the time of day, and when it was taken.
+    /// The latest pair of monotonic and wall-clock times reported by the driver.
     clock: (Tick, WallMs),
-    /// Where the log ended when the engine was started; 0 after a seek.
+    /// The end of the log when the engine started. 0 after a seek.
     first_tail: Offset,
-    /// A fair gate is shut until the log is read up to here.
+    /// Fair dispatch is paused until the log has been read up to this offset.
     horizon: Offset,
-    /// That of the next lease.
+    /// The epoch that the next granted lease will carry.
     lease_epoch: u32,
-    /// See [`Event::UsesLeases`].
+    /// Whether deliveries to prefetching clients are journaled as leases; see
+    /// [`EngineEvent::UsesLeases`].
     uses_leases: bool,
     deferred: Deferred,
-    /// The trees of messages that were read and are not finished.
+    /// The task tree root id of each message that was read and is not finished.
     roots: BTreeMap<Offset, Arc<str>>,
-    /// De-duplication keys, by when they may be needless.
+    /// Deduplication keys, ordered by the earliest time at which they can expire.
     key_ends: BTreeSet<(WallMs, KeyHash)>,
 }
 
 impl Subscription {
-    /// A subscription that goes on from `progress` in a log that ends at `tail`. It has no
+    /// Creates an engine that resumes from `progress` in a log that ends at `tail`. It has no
     /// consumers and does nothing until its first step.
     pub fn new(config: Config, progress: Progress, tail: Offset) -> Subscription {
         Subscription {
@@ -239,26 +251,27 @@ impl Subscription {
         }
     }
 
-    /// Tells the time of day. To be done before the first step, and before each [`Event::Deadline`].
+    /// Reports the current wall-clock time. Call it before the first step and before each
+    /// [`EngineEvent::Deadline`].
     pub fn set_clock(&mut self, now: Tick, wall: WallMs) {
         self.clock = (now, wall);
     }
 
-    /// The time of day at a moment, if nobody sets the clock.
+    /// Converts a monotonic time to wall-clock time, based on the latest clock reading.
     fn wall(&self, at: Tick) -> WallMs {
         let (read_at, wall) = self.clock;
         WallMs(wall.0.saturating_add(at.0).saturating_sub(read_at.0))
     }
 
-    /// Takes in one event and appends what is to be done. `now` must not run backwards.
+    /// Handles one event and appends the resulting effects to `out`. `now` must never decrease.
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Effect>) -> Answer {
         let mut answer = Answer::Unchanged;
         self.step_all(now, std::iter::once(event), |it| answer = it, out);
         answer
     }
 
-    /// As [`step`](Self::step), of events that come together, each answered by `tell`; what follows
-    /// from them is done once, after the last.
+    /// Handles a batch of events and passes the outcome of each to `on_outcome`. Unlike repeated
+    /// calls of [`step`](Self::step), it dispatches and fetches only once, after the last event.
     pub fn step_all(
         &mut self,
         now: Tick,
@@ -276,7 +289,7 @@ impl Subscription {
         while let Some(number) = self.idle.pop() {
             self.hand_over(now, number, out);
         }
-        // What happened is recorded before what follows from it.
+        // Journal the finished offsets before the deliveries that they make possible.
         self.record_run(out);
         self.dispatch(now, out);
         self.record_run(out);
@@ -340,7 +353,7 @@ impl Subscription {
         Answer::Taken
     }
 
-    /// When the driver must send [`Event::Deadline`], unless another step moves it.
+    /// Returns when the driver must send [`EngineEvent::Deadline`]. Any step can change this time.
     pub fn next_deadline(&self) -> Option<Tick> {
         let bucket = if let Gate::Fair(gate) = &self.gate { gate.next_timer() } else { None };
         let retries = [self.reader.retry(), self.bodies.retry(), self.deferred.timer, bucket];
@@ -348,47 +361,48 @@ impl Subscription {
         self.timers.next().into_iter().chain(waits).min()
     }
 
-    /// Whether `consumer` may attach.
+    /// Checks whether `consumer` may attach to the subscription.
     ///
     /// # Errors
-    /// [`Refusal`] when the subscription is Exclusive and another live consumer holds it.
+    /// Returns [`ExclusiveConflict`] if the subscription is `Exclusive` and another consumer is
+    /// live.
     pub fn admits(&self, now: Tick, consumer: ConsumerId) -> Result<(), Refusal> {
         self.members.admits(self.config.kind, now, consumer)
     }
 
-    /// Whether any consumer has a stream, or has just subscribed and may open one.
+    /// Returns whether any consumer has an open stream, or has just subscribed and may still open
+    /// one.
     pub fn has_live_consumers(&self, now: Tick) -> bool {
         self.members.has_live(now)
     }
 
-    /// The consumers.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// How it works now.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// What of its state a message touches, beside the engine itself.
+    /// Returns the heap memory that delivering a message touches, for CPU cache prefetching.
     pub fn lines(&self) -> impl Iterator<Item = Lines> {
         let streams = self.streams.lines().into_iter();
         streams.chain(self.slots.lines()).chain([Lines::list(&self.bodies.newest)])
     }
 
-    /// Which life its deliveries belong to: raised by each seek. What was delivered in an earlier
-    /// one is void.
+    /// Returns the seek epoch, which each seek increments. Deliveries from an earlier epoch are
+    /// invalid.
     pub fn epoch(&self) -> u32 {
         self.epoch
     }
 
-    /// How far it has come.
+    /// Returns the subscription's durable state: its cursor, finished ranges and failed attempts.
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    /// Sends what may go: as long as the window, the rate, the gate and the consumers allow it.
+    /// Dispatches messages until the unacked window, the rate limit, the dispatcher or the
+    /// consumers' capacity prevents it.
     fn dispatch(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.paused_until = None;
         let is_catching_up = self.is_catching_up();
@@ -398,7 +412,7 @@ impl Subscription {
         while self.has_window() {
             let wait_ms = self.rate.wait_ms(now);
             if wait_ms > 0 {
-                // Nobody need be woken for what could not go anyway.
+                // Set a timer only if the rate limit is the sole obstacle.
                 let has_taker = self.gate.has_taker(&self.slots, &self.members, &self.streams);
                 self.paused_until = has_taker.then(|| now.after_ms(wait_ms));
                 return;
@@ -442,7 +456,7 @@ impl Subscription {
         self.evict_sent(id, out);
     }
 
-    /// Moves a slot to another state; everything that follows from states is kept here.
+    /// Changes a message's state, and updates the dispatcher, timers and stream counters to match.
     fn put(&mut self, id: SlotId, next: State) {
         let before = self.slots.get(id).state();
         if before == State::Ready && next != State::Ready {
@@ -489,7 +503,7 @@ impl Subscription {
         }
     }
 
-    /// If a message is queued, its entry must not be sent.
+    /// Cancels a message's send queue entry, if it has one.
     fn void(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         if let State::Queued { stream, ticket } = self.slots.get(id).state()
             && let Some(stream) = self.streams.get(stream)
@@ -498,7 +512,7 @@ impl Subscription {
         }
     }
 
-    /// Takes a message out without finishing it.
+    /// Stops tracking a message and releases its body, without marking it as finished.
     fn forget(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         self.void(id, out);
         self.gate.leave(&mut self.slots, id);
@@ -515,19 +529,20 @@ impl Subscription {
         }
     }
 
-    /// Finishes a message, wherever it is.
+    /// Marks a tracked message as finished and frees its slot, whatever its state.
     fn finish(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         let offset = self.slots.get(id).offset;
         self.forget(id, out);
         self.finish_range(offset, offset.next(), out);
     }
 
-    /// Marks a range as finished. A contiguous run of one step becomes one record.
+    /// Marks the offsets `first..end` as finished. Adjacent ranges from one step are merged into
+    /// one journal record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<Effect>) {
         self.progress.apply(&Step::Finished { first, end });
         take_range(&mut self.roots, first, end, drop);
         self.deferred.finish(first, end);
-        // A gap is recorded with the message behind it.
+        // A gap in the log is journaled together with the message that follows it.
         let first = self.gaps.get(&first).copied().unwrap_or(first);
         match &mut self.run {
             Some((_, run_end)) if *run_end == first => *run_end = end,
@@ -544,15 +559,15 @@ impl Subscription {
         }
     }
 
-    /// Takes and records a step that is not a finish.
+    /// Applies and journals a progress change. Use `finish_range` for finished offsets.
     fn record(&mut self, step: Step, out: &mut Vec<Effect>) {
         self.progress.apply(&step);
         out.push(Effect::Record(step));
     }
 }
 
-/// One past the last offset that may have been out at the end of the life that `progress` tells
-/// of: as many unfinished ones as are held at a time, besides those that were delayed or parked.
+/// Returns the end of the offset range that may have been in flight before a restart. The range
+/// covers one look-ahead of unfinished messages, plus those that were delayed or parked.
 fn suspect_end(progress: &Progress, lookahead_max: u32) -> Offset {
     let delayed = progress.failures().filter(|(_, attempts)| attempts.delay_ms > 0).count();
     let delayed = delayed + progress.tasks().saved.len();

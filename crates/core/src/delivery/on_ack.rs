@@ -1,12 +1,13 @@
-//! Acks: they settle a message wherever it is, or, from who can say so, one delivery.
+//! Handles acknowledgements.
 //!
-//! The compatible wire cannot say which delivery an ack is for, so an ack by anybody who was given
-//! the message counts, unless it [is superseded](Subscription::is_superseded).
-//! The native wire says it, and then only the present holder is heard.
+//! The compatible API does not identify the delivery attempt, so an ack from any consumer that may
+//! have received the message counts, unless it [is superseded](DeliveryEngine::is_superseded). The
+//! native protocol identifies the attempt, and only the current one is accepted. The broker does
+//! not know what was in flight before a restart, so it then accepts acks for any message that may
+//! have been.
 //!
-//! Law: an ack for a settled offset, or one that nobody can have been given since the last seek,
-//! changes nothing; nor does one for a delivery that is over. Who had a message when the broker
-//! died is not known, so after a restart all count that may have been out.
+//! Invariant: an ack has no effect if its message is finished or cannot have been delivered since
+//! the last seek, or if it names an attempt that has ended.
 
 use super::event::{Answer, AttemptId};
 use super::slot::{SlotId, State};
@@ -34,9 +35,10 @@ impl Subscription {
             }
             (None, Some(_)) => Answer::Stale,
             (None, None) if self.progress.is_finished(offset) => Answer::Unchanged,
-            // Whoever had it before it was parked does not have the last word.
+            // A late ack from before the task was parked must not finish it.
             (None, None) if self.parked(offset).is_some() => Answer::Unchanged,
-            // Not read again since a restart, but somebody had it before.
+            // The message has not been read since the restart, but may have been delivered before
+            // it.
             (None, None) if survived || self.progress.attempts(offset).is_some() => {
                 self.finish_range(offset, offset.next(), out);
                 Answer::Taken
@@ -45,17 +47,17 @@ impl Subscription {
         }
     }
 
-    /// Whether `attempt` is the delivery that is out.
+    /// Returns whether `attempt` is the message's current delivery.
     pub(super) fn is_current(&self, id: SlotId, attempt: AttemptId) -> bool {
         self.holder(id) == Some(attempt)
     }
 
-    /// The delivery that is out.
+    /// Returns the message's current delivery attempt, if it is queued for sending or in flight.
     pub(super) fn holder(&self, id: SlotId) -> Option<AttemptId> {
         let slot = self.slots.get(id);
         let (stream, number) = match slot.state() {
             State::InFlight { stream, .. } => (stream, slot.attempts),
-            // The client may be faster than the news that the connection took it.
+            // The client's response may arrive before the `Drained` event for this delivery.
             State::Queued { stream, .. } => (stream, slot.attempts.saturating_add(1)),
             _ => return None,
         };

@@ -1,7 +1,7 @@
-//! What people change while messages are under way: the policy, the cursor, and what there is.
+//! Handles seeks, purges and failure policy changes.
 //!
-//! Law: after a seek nothing of before has any effect; after a policy change every message that
-//! is not with a client is where the new policy would have put it.
+//! Invariant: after a seek, no earlier delivery has any effect. After a policy change, every
+//! message that is not in flight is in the state that the new policy requires.
 
 use super::bodies::Bodies;
 use super::slot::{Slot, SlotId, State};
@@ -10,7 +10,8 @@ use crate::ids::{Offset, Tick};
 use crate::policy::FailurePolicy;
 
 impl Subscription {
-    /// The cursor was put by hand. What streams have queued keeps its room until it is drained.
+    /// Moves the cursor to `to` and discards all delivery state. Cancelled send queue entries
+    /// occupy capacity until they are drained.
     pub(super) fn on_seek(&mut self, to: Offset, out: &mut Vec<Effect>) {
         for id in self.slots_that(|_| true) {
             self.forget(id, out);
@@ -27,7 +28,8 @@ impl Subscription {
         }
     }
 
-    /// Messages below `to` were removed. Those who have one may go on with it; nobody waits for that.
+    /// Marks all messages below `to` as finished after a purge. Consumers that are processing one
+    /// are neither interrupted nor waited for.
     pub(super) fn on_purged(&mut self, to: Offset, out: &mut Vec<Effect>) {
         for id in self.slots_that(|slot| slot.offset < to) {
             self.forget(id, out);
@@ -50,7 +52,8 @@ impl Subscription {
         }
     }
 
-    /// Puts a failed message where the present policy wants it, if it is not under way.
+    /// Applies the current failure policy to a failed message, unless it is in flight or being
+    /// copied to the dead-letter topic.
     pub(super) fn judge_again(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
         let slot = self.slots.get(id);
         let is_exhausted = self.config.policy.is_exhausted(slot.attempts);
@@ -58,7 +61,7 @@ impl Subscription {
             State::Ready | State::Delayed { .. } => false,
             State::Blocked { .. } => true,
             State::DeadLettering { retry: Some(_) } => true,
-            // With a client, or a copy is being written: the outcome is judged when it comes.
+            // The new policy is applied when the delivery or the dead-letter copy completes.
             State::Queued { .. }
             | State::InFlight { .. }
             | State::DeadLettering { retry: None } => return,
@@ -71,7 +74,7 @@ impl Subscription {
         }
     }
 
-    /// The slots that `wanted` picks, in offset order.
+    /// Returns the ids of the slots that match `predicate`, in offset order.
     pub(super) fn slots_that(&self, wanted: impl Fn(&Slot) -> bool) -> Vec<SlotId> {
         self.slots.iter().filter(|(_, slot)| wanted(slot)).map(|(id, _)| id).collect()
     }

@@ -1,13 +1,13 @@
-//! Time: what happens to a message whose timer is due.
+//! Handles expired timers: ack timeouts, redelivery delays and retries.
 //!
-//! Law: timers are ticks of the monotonic clock; late deadlines do more at once, never something
-//! else.
+//! Timers use the monotonic clock. A late deadline event handles all timers that expired in the
+//! meantime, with the same result.
 
 use super::slot::{AWAY, State};
 use super::{Effect, Note, Subscription};
 use crate::ids::{Offset, Tick};
 
-/// Recorded reason of a delivery that nobody settled in time.
+/// The failure reason that is recorded for a delivery that was not acknowledged in time.
 const ACK_TIMEOUT: &str = "ack timeout";
 
 impl Subscription {

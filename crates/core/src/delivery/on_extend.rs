@@ -1,7 +1,7 @@
-//! Leases: a client that needs more time asks for it, from the moment of the call.
+//! Handles lease extensions, which count from the time of the request.
 //!
-//! Law: only the present holder gets more time, never more in total than the configuration allows;
-//! what was lost is not given back by asking.
+//! Invariant: only the current holder can extend a lease, never beyond the configured total, and an
+//! expired lease cannot be revived.
 
 use super::event::{Answer, AttemptId};
 use super::slot::{SlotId, State, StreamNo};
@@ -22,8 +22,8 @@ impl Subscription {
             return Answer::Stale;
         }
         if let State::Queued { stream, ticket } = self.slots.get(id).state() {
-            // The client was faster than the news that the connection took it; if it is an old
-            // delivery that speaks, the connection still may send the new one.
+            // The request arrived before the `Drained` event for this delivery. If it refers to an
+            // earlier delivery instead, the connection may still send the new one.
             if by_ms == 0 {
                 self.void(id, out);
             }
@@ -33,7 +33,7 @@ impl Subscription {
         let State::InFlight { stream, until } = self.slots.get(id).state() else {
             return Answer::Stale;
         };
-        // The clock decides, not whether the deadline's event came first.
+        // The lease has expired, even if the `Deadline` event has not been handled yet.
         if until <= now {
             return Answer::Stale;
         }
@@ -52,7 +52,8 @@ impl Subscription {
         Answer::Extended { for_ms }
     }
 
-    /// Gives a message that is in flight another stream or another end; when it was delivered stays.
+    /// Changes the stream or the lease expiry of an in-flight message, and keeps its original
+    /// delivery time.
     pub(super) fn hold(&mut self, id: SlotId, stream: StreamNo, end: impl FnOnce(Tick) -> Tick) {
         let slot = self.slots.get_mut(id);
         let State::InFlight { until: before, .. } = slot.state() else { return };
@@ -63,7 +64,7 @@ impl Subscription {
     }
 }
 
-/// Milliseconds in 32 bits: 49 days at most.
+/// Converts milliseconds to `u32`, saturating at about 49 days.
 pub(super) fn saturated(ms: u64) -> u32 {
     u32::try_from(ms).unwrap_or(u32::MAX)
 }

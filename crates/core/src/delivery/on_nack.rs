@@ -1,7 +1,7 @@
-//! Nacks, and what every counted failure leads to: a wait, or poison.
+//! Handles nacks and other failed deliveries, which lead to a redelivery or to the poison policy.
 //!
-//! Law: each counted delivery fails at most once, and each failure is recorded with the number of
-//! deliveries made so far.
+//! Invariant: each delivery attempt fails at most once, and each failure is journaled with the
+//! attempt count.
 
 use super::event::{Answer, AttemptId};
 use super::slot::{SlotId, State};
@@ -9,7 +9,7 @@ use super::{Effect, Note, Step, Subscription};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
 
-/// Longest recorded reason, in bytes; longer ones are cut.
+/// Maximum length of a recorded failure reason, in bytes. Longer ones are truncated.
 pub const REASON_LEN_MAX: usize = 1_024;
 
 impl Subscription {
@@ -29,8 +29,8 @@ impl Subscription {
         }
         match self.slots.get(id).state() {
             State::InFlight { .. } => {}
-            // The client was faster than the news that the connection took it; or an old delivery
-            // speaks, and the new one must not be sent.
+            // The nack arrived before the `Drained` event for this delivery, or refers to an
+            // earlier delivery. Either way, the queued entry must not be sent.
             State::Queued { stream, ticket } => {
                 self.void(id, out);
                 self.seen(now, stream, ticket, out);
@@ -44,12 +44,13 @@ impl Subscription {
         Answer::Taken
     }
 
-    /// Delay before the next delivery, in milliseconds.
+    /// Returns the delay before the message's next redelivery, in milliseconds.
     pub(super) fn redelivery_delay_ms(&self, id: SlotId, asked_ms: Option<u64>) -> u64 {
         self.config.policy.redelivery_delay_ms(self.slots.get(id).attempts, asked_ms)
     }
 
-    /// A counted delivery failed.
+    /// Journals a failed delivery attempt, then schedules a redelivery or applies the poison
+    /// policy.
     pub(super) fn fail(
         &mut self,
         now: Tick,

@@ -1,9 +1,10 @@
-//! Streams: what a consumer's connection does to the messages it was given.
+//! Handles the opening, draining and closing of consumer streams.
 //!
-//! Law: an attempt begins when the connection takes a message, not before; a message in a queue
-//! that nobody drains burns nothing. Where the client reads ahead of its application, it begins
-//! when the application can have the message: it has nothing else in its hands, or has spoken of a
-//! later one. What a lost consumer held is ready again at once, but for its recorded leases.
+//! A delivery attempt starts when the connection takes the message from the send queue, so waiting
+//! in that queue never uses up attempts. For a prefetching client it starts later, when the
+//! application could have the message: when nothing else is in flight, or when the client responds
+//! to a later message. The messages of a disconnected consumer become ready immediately, except for
+//! those with a journaled lease.
 
 use super::on_extend::saturated;
 use super::records::Lease;
@@ -12,7 +13,7 @@ use super::{Effect, Note, Step, Subscription};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
 
-/// Recorded reason of a delivery whose consumer went away.
+/// The failure reason that is recorded for a delivery whose consumer disconnected.
 const CONSUMER_GONE: &str = "consumer gone";
 
 impl Subscription {
@@ -23,7 +24,8 @@ impl Subscription {
         room: u32,
         out: &mut Vec<Effect>,
     ) {
-        // A takeover by the same name: it gets anew what it held, and keeps its place in line.
+        // If this replaces a stream of the same consumer, its messages are redelivered and it keeps
+        // its position in the attach order.
         self.end_stream(now, consumer, false, out);
         let number = self.streams.open(consumer, room);
         self.gate.room_changed(number, room > 0);
@@ -69,7 +71,8 @@ impl Subscription {
         self.inherit_ahead(number);
     }
 
-    /// An application that has nothing in its hands takes the next of what its client holds.
+    /// Starts the delivery attempt of a prefetching client's oldest buffered message, if the client
+    /// has no message in flight.
     pub(super) fn hand_over(&mut self, now: Tick, number: StreamNo, out: &mut Vec<Effect>) {
         while let Some(stream) = self.streams.get_mut(number)
             && stream.in_flight == 0
@@ -81,8 +84,8 @@ impl Subscription {
         }
     }
 
-    /// The application has spoken of the delivery with this ticket, so it has everything that its
-    /// client took before.
+    /// Starts the delivery attempts of all messages that a prefetching client buffered before
+    /// `ticket`. A response to that delivery shows that the application has received them.
     pub(super) fn seen(&mut self, now: Tick, number: StreamNo, ticket: u64, out: &mut Vec<Effect>) {
         while let Some(stream) = self.streams.get_mut(number)
             && let Some((id, earlier)) = stream.next_ahead(ticket)
@@ -93,8 +96,9 @@ impl Subscription {
         }
     }
 
-    /// An application let its time run out. What its client holds besides goes to others, if there
-    /// are any, and nobody is blamed for it. So does what it has inherited, which may never have reached it.
+    /// Releases a prefetching client's buffered messages after an ack timeout, without counting
+    /// attempts. Applies only if other `Shared` consumers can take them, or if the expired lease
+    /// predates this stream, since its messages may never have arrived.
     pub(super) fn relieve(&mut self, number: StreamNo, offset: Offset, out: &mut Vec<Effect>) {
         let others = self.config.kind == SubscriptionType::Shared && self.streams.len() > 1;
         let Some(stream) = self.streams.get_mut(number) else { return };
@@ -128,7 +132,8 @@ impl Subscription {
         self.gate.members_changed(&self.slots);
     }
 
-    /// The connection took a queued message: the attempt counts, and its time runs.
+    /// Starts a delivery attempt: counts it, marks the message as in flight and starts its ack
+    /// timeout.
     pub(super) fn start(&mut self, now: Tick, id: SlotId, stream: StreamNo, out: &mut Vec<Effect>) {
         let timeout_ms = self.config.policy.ack_timeout_ms;
         let slot = self.slots.get_mut(id);
@@ -138,14 +143,16 @@ impl Subscription {
         if attempt > 1 {
             out.push(Effect::Note(Note::Redelivery(offset)));
         }
-        // A delivery that kills consumer and broker together has to count: what failed before,
-        // and what may have been out when the broker last died, is recorded when it goes out.
+        // A delivery that crashes both consumer and broker must still count. Redeliveries, and
+        // messages that may have been in flight before the restart, are therefore journaled when
+        // they are sent.
         if (attempt > 1 || offset < self.suspect_end) && self.lease(offset).is_none() {
             self.record(Step::Delivered { offset, attempt }, out);
         }
     }
 
-    /// Takes back what a stream was given; false if the consumer had none.
+    /// Closes a consumer's stream, and releases, fails or keeps each of its messages. Returns
+    /// `false` if the consumer had no stream.
     fn end_stream(
         &mut self,
         now: Tick,
@@ -166,7 +173,8 @@ impl Subscription {
             0 => Vec::new(),
             _ => self.slots_that(|slot| is_held(slot.state())),
         };
-        // A client that reads ahead has no way to say goodbye: it is waited for only where it has asked for time.
+        // A prefetching client cannot close gracefully, so its lease is kept only if it has
+        // extended it.
         let is_kept = |lease: &Lease| stream.ahead.is_none() || lease.is_extended();
         for id in held {
             if clean {
@@ -185,7 +193,7 @@ impl Subscription {
         self.fail(now, id, CONSUMER_GONE.to_owned(), 0, out);
     }
 
-    /// Makes a message that is out ready again, as if this delivery had not been.
+    /// Makes a dispatched message ready again, without counting the delivery as an attempt.
     pub(super) fn give_back(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         let slot = self.slots.get_mut(id);
         let has_counted = matches!(slot.state(), State::InFlight { .. });
@@ -193,7 +201,8 @@ impl Subscription {
         let (offset, attempt) = (slot.offset, slot.attempts);
         self.put(id, State::Ready);
         let is_leased = self.lease(offset).is_some();
-        // The next delivery has the same number, and may go to the same worker.
+        // Change the epoch, because the next delivery has the same attempt number and may go to the
+        // same worker.
         self.lease_epoch = self.lease_epoch.wrapping_add(is_leased.into());
         if is_leased
             || self.progress.attempts(offset).is_some_and(|recorded| recorded.count != attempt)

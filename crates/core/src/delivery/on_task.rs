@@ -1,7 +1,8 @@
-//! What is done to tasks from outside their delivery: they are cancelled, parked and resumed, or begin to go out of order.
+//! Handles cancelling, parking and resuming tasks, and the switch to fair scheduling.
 //!
-//! Law: after the step that cancels a tree nothing of it is delivered, and whoever had some is told; a parked task has no
-//! holder and no timer, and has used no attempt for that.
+//! Invariant: once a task tree is cancelled, none of its tasks is delivered, and their current
+//! deliveries are revoked. A parked task has no consumer and no ack timeout, and parking does not
+//! use up an attempt.
 
 use super::deferred::Deferred;
 use super::event::{Answer, AttemptId, Park};
@@ -29,7 +30,8 @@ impl Subscription {
         }
     }
 
-    /// Finishes a message that nobody has acknowledged, whether or not it was read.
+    /// Finishes a message without an ack, whether or not it has been read, and revokes its current
+    /// delivery.
     pub(super) fn end(&mut self, offset: Offset, ending: Ending, out: &mut Vec<Effect>) {
         if self.progress.is_finished(offset) {
             return;
@@ -96,13 +98,14 @@ impl Subscription {
         Answer::Taken
     }
 
-    /// The wait of a task that is parked and whose time is not up.
+    /// Returns the park state of a task, unless it is not parked or its park timeout has expired.
     pub(super) fn parked(&self, offset: Offset) -> Option<&Parked> {
         let parked = self.progress.tasks().parked(offset);
         parked.filter(|parked| parked.until.is_none_or(|until| self.clock.1 < until))
     }
 
-    /// Changes what goes with a task.
+    /// Applies `change` to a task's saved state (checkpoint, status, park state) and journals the
+    /// result.
     pub(super) fn save(
         &mut self,
         offset: Offset,
@@ -121,10 +124,11 @@ impl Subscription {
         self.config.queue = policy;
     }
 
-    /// Exclusive, Failover and KeyShared promise an order, and keep it. Shared reads again what it holds, to learn its keys.
+    /// Switches a `Shared` subscription to fair scheduling, and rereads its backlog to learn the
+    /// keys and priorities. The other subscription types guarantee an order and keep it.
     pub(super) fn on_reorders(&mut self, out: &mut Vec<Effect>) {
         if self.tickets == 0 && self.epoch == 0 {
-            // What was out when the broker died may be anywhere.
+            // With reordering, any existing message may have been in flight before the restart.
             self.suspect_end = self.first_tail;
         }
         if self.config.kind != SubscriptionType::Shared || self.is_fair() {
@@ -146,7 +150,8 @@ impl Subscription {
         self.reader.seek(self.progress.cursor());
     }
 
-    /// Whether it chooses by priorities and fairness keys.
+    /// Returns whether messages are dispatched by priority and fairness key instead of in log
+    /// order.
     pub fn is_fair(&self) -> bool {
         matches!(self.gate, Gate::Fair(_))
     }

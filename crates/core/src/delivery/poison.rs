@@ -1,7 +1,7 @@
-//! Poison: what becomes of a message that has no re-delivery left.
+//! Applies the poison policy to messages that have exhausted their redeliveries.
 //!
-//! Law: the cursor passes a dead-lettered message only after its copy is durable. A copy that
-//! fails is tried again, ever more slowly, and `why` says so.
+//! Invariant: the cursor passes a dead-lettered message only after its copy is durable. A failed
+//! copy is retried with exponential backoff.
 
 use super::records::Ending;
 use super::slot::{SlotId, State};
@@ -9,22 +9,23 @@ use super::{Effect, Note, Step, Subscription};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
 
-/// Delay before a failed dead-letter copy is tried again the first time, in milliseconds; it
-/// doubles each time.
+/// Initial delay before a failed dead-letter write is retried, in milliseconds. It doubles with
+/// each failure.
 const DEAD_LETTER_RETRY_MS: u64 = 1_000;
-/// Longest delay before the next try, in milliseconds.
+/// Maximum delay before a failed dead-letter write is retried, in milliseconds.
 const DEAD_LETTER_RETRY_MS_MAX: u64 = 30_000;
 
-/// Tries to copy a message that failed so far.
+/// The failed attempts to write a message to the dead-letter topic.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailedCopy {
     pub tries: u32,
-    /// What the last one said.
+    /// The error of the last attempt.
     pub error: String,
 }
 
 impl Subscription {
-    /// Does with an exhausted message what the policy says.
+    /// Dead-letters, blocks or drops a message that has exhausted its redeliveries, according to
+    /// the policy.
     pub(super) fn condemn(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
         let offset = self.slots.get(id).offset;
         match self.config.policy.poison_policy {
@@ -36,7 +37,8 @@ impl Subscription {
             PoisonPolicy::Block => self.block(now, id, out),
             PoisonPolicy::Drop | PoisonPolicy::None => {
                 out.push(Effect::Note(Note::Dropped(offset)));
-                // Its last holder has lost it already, and is not told again.
+                // Untrack first, so that no revocation is sent for a delivery that has already
+                // ended.
                 self.forget(id, out);
                 self.end(offset, Ending::Dropped, out);
             }
@@ -53,7 +55,7 @@ impl Subscription {
         }
     }
 
-    /// Brings the journal in line where it says otherwise.
+    /// Journals whether a failed message is blocked, if that differs from the recorded state.
     pub(super) fn set_recorded_block(
         &mut self,
         offset: Offset,
@@ -68,7 +70,8 @@ impl Subscription {
         }
     }
 
-    /// Asks for the copy, and before it for the body if that is evicted.
+    /// Requests the dead-letter copy of a message, or first a refetch of its body if that is
+    /// evicted.
     pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<Effect>) {
         self.put(id, State::DeadLettering { retry: None });
         let slot = self.slots.get(id);
@@ -111,7 +114,7 @@ impl Subscription {
         *failed = FailedCopy { tries: failed.tries.saturating_add(1), error };
         self.put(id, State::DeadLettering { retry: Some(now.after_ms(delay_ms)) });
         out.push(Effect::Note(Note::DeadLetterFailed(offset)));
-        // The policy may have changed while the copy was under way.
+        // The policy may have changed while the copy was being written.
         let policy = &self.config.policy;
         let is_still_wanted =
             policy.is_exhausted(attempts) && policy.poison_policy == PoisonPolicy::DeadLetter;

@@ -1,26 +1,23 @@
-//! How far a subscription has come: what a restart must know to go on.
+//! The durable state of a subscription, from which delivery resumes after a restart.
 //!
-//! The log keeps, per subscription, the [`Progress`] that follows from its [`ProgressRecord`]s;
-//! the engine makes the records, and is started again from the progress. In memory-only topics
-//! nobody records anything.
+//! The delivery engine emits [`ProgressRecord`]s, and the log folds them into one [`Progress`] per
+//! subscription. Non-reliable topics record no progress.
 //!
-//! Law: applying the same records in the same order gives the same progress, and applying a
-//! record twice changes nothing.
+//! Invariant: applying records is deterministic, and applying the same record twice in a row is
+//! idempotent.
 
 use super::records::{TaskRecords, TaskStep, take_range};
 use crate::ids::{Offset, SubscriptionId};
 use std::collections::BTreeMap;
 
-/// One step forward of one subscription, as journaled.
+/// A journal record with one change to a subscription's progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProgressRecord {
-    /// Whose step it is.
     pub subscription: SubscriptionId,
-    /// What happened.
     pub step: Step,
 }
 
-/// What a [`ProgressRecord`] says.
+/// A change to the durable progress of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// All offsets of `first .. end` are finished: acknowledged, dead-lettered, dropped or skipped.
@@ -30,39 +27,38 @@ pub enum Step {
         /// One past the last finished offset.
         end: Offset,
     },
-    /// Delivery number `attempt` of `offset` failed.
+    /// A delivery attempt of a message failed.
     Failed {
-        /// The message.
         offset: Offset,
-        /// Deliveries made so far; the first delivery is 1.
+        /// Number of delivery attempts so far, including the failed one.
         attempt: u32,
-        /// Whether the message now blocks and waits for somebody to settle it.
+        /// Whether the message is now poison and blocks delivery.
         blocked: bool,
-        /// Why: the consumer's own words, `ack timeout` or `consumer gone`.
+        /// The reason given by the consumer, or `ack timeout` or `consumer gone`.
         reason: String,
     },
-    /// Delivery number `attempt` of `offset` began: so many deliveries are made, even if nobody
-    /// lives to say how this one ended. A wait is over. 0 forgets the message's failures.
+    /// A delivery attempt started, which ends any redelivery delay. The attempt counts even if the
+    /// broker crashes before its outcome is known. An `attempt` of 0 clears the message's failures.
     Delivered {
-        /// The message.
         offset: Offset,
-        /// Deliveries made so far, with this one.
+        /// Number of delivery attempts so far, including this one.
         attempt: u32,
     },
-    /// `offset`, which failed, waits for its next delivery.
+    /// A failed message is waiting for its redelivery.
     Delayed {
-        /// The message.
         offset: Offset,
-        /// How long, in milliseconds. After a restart it waits as long again from there on.
+        /// The redelivery delay in milliseconds. After a broker restart, the full delay starts
+        /// again.
         delay_ms: u64,
     },
-    /// The cursor was put to `cursor` by hand: everything below is finished, everything from
-    /// there on is not, and all attempts are forgotten.
+    /// A seek moved the cursor. Everything below it is finished, everything from it on is
+    /// unfinished, and all attempt counts are reset.
     Moved {
         /// The first unfinished offset.
         cursor: Offset,
     },
-    /// Something of a task. A lease ends with the next `Failed` or `Delivered` of its message.
+    /// A change to task state, such as a lease or checkpoint. A lease ends with the next `Failed`
+    /// or `Delivered` record of its message.
     Task(Box<TaskStep>),
 }
 
@@ -72,92 +68,94 @@ impl From<TaskStep> for Step {
     }
 }
 
-/// Failures of a message that is not finished.
+/// The recorded delivery attempts of an unfinished message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Attempts {
-    /// Deliveries made so far.
+    /// Number of delivery attempts so far.
     pub count: u32,
-    /// Whether the message blocks.
+    /// Whether the message is poison and blocks delivery.
     pub blocked: bool,
-    /// Why the last one failed.
+    /// The reason why the last delivery failed.
     pub reason: String,
-    /// How long it was to wait for the next one, in milliseconds; 0 once that began.
+    /// The pending redelivery delay in milliseconds, or 0 once the redelivery has started.
     pub delay_ms: u64,
 }
 
-/// What is finished and what has failed, of one subscription.
+/// The durable state of a subscription: its cursor, the finished ranges above it, failed attempts
+/// and task state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Everything below is finished; this offset is not.
+    /// The first unfinished offset. All earlier ones are finished.
     cursor: Offset,
-    /// Finished ranges above the cursor: first offset to one past the last. Never adjacent.
+    /// Finished ranges above the cursor, mapping each start to its exclusive end. Adjacent ranges
+    /// are merged.
     finished: BTreeMap<Offset, Offset>,
-    /// How many offsets these ranges have.
+    /// Total number of offsets in the `finished` ranges.
     finished_len: u64,
-    /// Failures of unfinished messages.
+    /// The recorded delivery attempts of unfinished messages.
     attempts: BTreeMap<Offset, Attempts>,
     tasks: TaskRecords,
 }
 
 impl Progress {
-    /// A subscription that has finished nothing from `cursor` on.
+    /// Creates the progress of a subscription that starts at `cursor`.
     pub fn at(cursor: Offset) -> Progress {
         Progress { cursor, ..Progress::default() }
     }
 
-    /// The first unfinished offset.
+    /// Returns the first unfinished offset.
     pub fn cursor(&self) -> Offset {
         self.cursor
     }
 
-    /// Whether `offset` is finished.
+    /// Returns whether the message at `offset` was acknowledged or otherwise finished.
     pub fn is_finished(&self, offset: Offset) -> bool {
         offset < self.cursor
             || self.finished.range(..=offset).next_back().is_some_and(|(_, end)| offset < *end)
     }
 
-    /// The first unfinished offset from `offset` on.
+    /// Returns the first unfinished offset at or after `offset`.
     pub fn first_unfinished(&self, offset: Offset) -> Offset {
         let offset = offset.max(self.cursor);
         match self.finished.range(..=offset).next_back() {
-            // Ranges are never adjacent, so what follows one is unfinished.
+            // Adjacent ranges are merged, so the offset after a range is unfinished.
             Some((_, end)) if offset < *end => *end,
             _ => offset,
         }
     }
 
-    /// The end of the unfinished run that begins at `offset`, or `end` if that comes first.
+    /// Returns the exclusive end of the unfinished range that starts at `offset`, capped at `end`.
     pub fn unfinished_end(&self, offset: Offset, end: Offset) -> Offset {
         self.finished.range(offset..end).next().map_or(end, |(first, _)| *first)
     }
 
-    /// Failures of `offset`, if it has any and is not finished.
+    /// Returns the recorded delivery attempts of an unfinished message, if any.
     pub fn attempts(&self, offset: Offset) -> Option<&Attempts> {
         self.attempts.get(&offset)
     }
 
-    /// Leases, checkpoints and keys.
+    /// Returns the subscription's task state: leases, checkpoints and deduplication keys.
     pub fn tasks(&self) -> &TaskRecords {
         &self.tasks
     }
 
-    /// All unfinished messages that have failed, in offset order.
+    /// Returns all unfinished messages with recorded attempts, in offset order.
     pub fn failures(&self) -> impl Iterator<Item = (Offset, &Attempts)> {
         self.attempts.iter().map(|(offset, attempts)| (*offset, attempts))
     }
 
-    /// Finished ranges above the cursor, in order: first offset, one past the last.
+    /// Returns the finished ranges above the cursor in order, each as start and exclusive end.
     pub fn finished_above_cursor(&self) -> impl Iterator<Item = (Offset, Offset)> {
         self.finished.iter().map(|(first, end)| (*first, *end))
     }
 
-    /// Messages of `cursor .. tail` that are not finished.
+    /// Returns the number of unfinished messages in `cursor..tail`.
     pub fn backlog(&self, tail: Offset) -> u64 {
         tail.0.saturating_sub(self.cursor.0).saturating_sub(self.finished_len)
     }
 
-    /// Steps that lead to this progress from any other: what to record when it is not certain
-    /// which of the earlier records reached the journal.
+    /// Returns steps that rebuild this progress from any state. Journal them when it is uncertain
+    /// which earlier records were written.
     pub fn restate(&self) -> Vec<Step> {
         let mut steps = vec![Step::Moved { cursor: self.cursor }];
         steps.extend(
@@ -178,7 +176,7 @@ impl Progress {
         steps
     }
 
-    /// Takes one step.
+    /// Applies one journaled change to the progress.
     pub fn apply(&mut self, step: &Step) {
         if let Step::Failed { offset, .. } | Step::Delivered { offset, .. } = step {
             self.tasks.leases.remove(offset);
@@ -240,7 +238,8 @@ impl Progress {
         }
     }
 
-    /// Takes out every range that touches `first .. end`, and gives what they are together.
+    /// Removes all finished ranges that overlap or touch `first..end`, and returns their union with
+    /// it.
     fn swallow(&mut self, mut first: Offset, mut end: Offset) -> (Offset, Offset) {
         while let Some((&left, &right)) = self.finished.range(..=end).next_back() {
             if right < first {
@@ -330,7 +329,7 @@ mod tests {
                 progress.apply(&step);
                 let once = progress.clone();
                 progress.apply(&step);
-                prop_assert_eq!(&once, &progress, "twice is once");
+                prop_assert_eq!(&once, &progress, "applying a step twice is idempotent");
                 model.extend(first..first + count);
             }
             for offset in 0..80 {

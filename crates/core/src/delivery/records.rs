@@ -1,107 +1,113 @@
-//! What a restart must know of tasks, beside what is finished and what has failed.
+//! The journaled task state of a subscription: leases, checkpoints, deduplication keys and
+//! outcomes.
 //!
-//! Law: each [`TaskStep`] replaces what was known of its offset or key, so that taking it twice changes nothing; and a
-//! finished message has neither lease nor checkpoint.
+//! Invariant: each [`TaskStep`] overwrites the entry for its offset or key, so it is idempotent. A
+//! finished message has no lease or checkpoint.
 
 use crate::ids::{ConsumerId, Offset, WallMs};
 use crate::task::KeyHash;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Messages of which it is remembered that they did not end by an ack; the lowest offsets are forgotten first.
+/// Maximum number of messages for which an outcome other than an ack is kept. The lowest offsets
+/// are evicted first.
 const ENDINGS_MAX: usize = 16_384;
 
-/// One thing to know.
+/// A journaled change to the task state of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskStep {
-    /// Somebody holds this message, until it is finished, fails or is given back.
+    /// A consumer holds a lease on the message until it is finished, fails or is released.
     Leased(Offset, Lease),
-    /// This goes with the message from now on.
+    /// Replaces the message's saved task state.
     Saved(Offset, Saved),
-    /// Which message stands for a key; `None` forgets the key.
+    /// Sets the entry of a deduplication key, or removes it if `None`.
     Keyed(KeyHash, Option<Keyed>),
-    /// Why a message is finished.
+    /// Records why a message finished without an ack.
     Ended(Offset, Ending),
 }
 
-/// A delivery that outlasts its stream and its broker.
+/// A journaled delivery, which survives a consumer reconnect and a broker restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
-    /// Who holds it.
+    /// The consumer that holds the lease.
     pub consumer: ConsumerId,
-    /// Which delivery it is.
+    /// The delivery attempt number.
     pub attempt: u32,
-    /// Tells it from another delivery of the same number.
+    /// Distinguishes this lease from other deliveries with the same attempt number.
     pub epoch: u32,
-    /// When it began.
+    /// When the lease was granted.
     pub since: WallMs,
-    /// Until when it lasts if its holder comes back and says nothing; 0 before its first recorded extension.
+    /// When the lease expires if its holder reconnects without renewing it. 0 until an extension is
+    /// journaled.
     pub until: WallMs,
-    /// The key that it counts for, which must be known before the message is read again.
+    /// The message's ordering or fairness key, stored so that per-key limits apply before the
+    /// message is read again after a restart.
     pub key: Arc<str>,
-    /// The same for its tree.
+    /// The root id of the message's task tree, stored so that cancellation applies before the
+    /// message is read again after a restart.
     pub root: Option<Arc<str>>,
 }
 
-/// What a task has beside its message.
+/// The mutable state that is journaled for an unfinished task.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Saved {
-    /// When its worker reported last; 0 if never.
+    /// When a worker last saved a checkpoint or status, or 0 if none has.
     pub reported: WallMs,
-    /// How far it has come, for people.
+    /// The human-readable progress text that the worker last reported.
     pub status: Arc<str>,
-    /// For its next delivery; empty is none.
+    /// The checkpoint to pass to the task's next delivery. Empty if there is none.
     pub checkpoint: Arc<[u8]>,
-    /// What it was resumed with; while it is parked, what it will be resumed with if nobody answers.
+    /// The value with which the task was resumed. While it is parked, this is the default for when
+    /// the park timeout expires.
     pub answer: Option<Arc<[u8]>>,
-    /// It waits for somebody to resume it.
+    /// Set while the task is parked (suspended until it is resumed).
     pub parked: Option<Parked>,
 }
 
-/// The wait of a task for a person.
+/// The state of a parked task, which is suspended until it is resumed or times out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parked {
-    /// When it began.
+    /// When the task was parked.
     pub since: WallMs,
-    /// When it ends by itself.
+    /// When the task resumes automatically, if it has a timeout.
     pub until: Option<WallMs>,
-    /// What it waits for, for people.
+    /// A human-readable description of what the task is waiting for.
     pub reason: Arc<str>,
 }
 
-/// The message that stands for a key.
+/// The message that currently represents a deduplication key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Keyed {
-    /// Which.
     pub offset: Offset,
-    /// An earlier one of the key that has to be finished first.
+    /// An earlier message with the same deduplication key that must finish first.
     pub after: Option<Offset>,
-    /// When its window ends.
+    /// When the deduplication window ends.
     pub until: WallMs,
 }
 
-/// How a message has ended, if not by an ack.
+/// The reason why a message finished without an ack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
-    /// Its tree was cancelled.
+    /// The message's task tree was cancelled.
     Cancelled,
-    /// Another submit of the same job runs instead.
+    /// The message was a duplicate, and another with the same deduplication key runs instead.
     Duplicate,
-    /// It failed for good, and is among the dead letters.
+    /// The message exhausted its redeliveries and was copied to the dead-letter topic.
     DeadLettered,
-    /// It failed for good, and the policy dropped it.
+    /// The message exhausted its redeliveries and was discarded by the `drop` policy.
     Dropped,
 }
 
 impl Lease {
-    /// Whether its holder has asked for more time, and so is known to be at work on it.
+    /// Returns whether the lease has been extended, which shows that its consumer is working on the
+    /// message.
     pub fn is_extended(&self) -> bool {
         self.until.0 > 0
     }
 }
 
 impl Saved {
-    /// About as many bytes as its record has.
+    /// Returns the approximate size of this state's journal record, in bytes.
     pub fn bytes(&self) -> usize {
         let reason = self.parked.as_ref().map_or(0, |parked| parked.reason.len());
         let answer = self.answer.as_ref().map_or(0, |answer| answer.len());
@@ -109,18 +115,18 @@ impl Saved {
     }
 }
 
-/// What follows from all steps of one subscription.
+/// The task state of one subscription, built by applying its [`TaskStep`]s.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TaskRecords {
-    /// Who holds what.
+    /// The journaled leases, by message offset.
     pub leases: BTreeMap<Offset, Lease>,
-    /// What unfinished tasks have beside their messages.
+    /// The saved state of unfinished tasks, by message offset.
     pub saved: BTreeMap<Offset, Saved>,
-    /// The sum of their [`Saved::bytes`].
+    /// The sum of [`SavedTaskState::bytes`] over `saved`.
     pub saved_bytes: usize,
-    /// Which message stands for which key.
+    /// The current entry of each deduplication key.
     pub keys: BTreeMap<KeyHash, Keyed>,
-    /// How the latest ones have ended that nobody acknowledged.
+    /// The outcomes of the most recent messages that finished without an ack.
     pub endings: BTreeMap<Offset, Ending>,
 }
 
@@ -156,13 +162,14 @@ impl TaskRecords {
         leases.chain(saved).chain(keys).chain(endings)
     }
 
-    /// The wait of a task that is parked.
+    /// Returns the park state of the task at `offset`, if it is parked.
     pub fn parked(&self, offset: Offset) -> Option<&Parked> {
         self.saved.get(&offset)?.parked.as_ref()
     }
 }
 
-/// Takes `first .. end` out of a map that is empty as a rule.
+/// Removes the entries in `first..end` and passes each value to `take`. Fast for the usual case of
+/// an empty map.
 #[inline]
 pub(super) fn take_range<T>(
     map: &mut BTreeMap<Offset, T>,

@@ -1,42 +1,43 @@
-//! The key ring: which consumer owns a key.
+//! The consistent hash ring that assigns keys to the consumers of a `KeyShared` subscription.
 //!
-//! Each consumer has [`POINTS`] points on a circle of 2^32; a key belongs to the consumer of the
-//! first point at or after the key's own place. Facts of the hash are those of the wire's
-//! specification (FNV-1a 64, folded, murmur3 finaliser).
+//! Each consumer has [`POINTS`] points on a ring of 2^32 positions. A key belongs to the consumer
+//! with the first point at or after the key's hash. The hash follows the specification of the
+//! compatible API: 64-bit FNV-1a, folded to 32 bits, then the murmur3 finalizer.
 //!
-//! Law: a consumer that joins or leaves moves only keys to or from itself; the ring depends on
-//! the set of consumers alone, never on the order in which they came.
+//! Invariant: when a consumer joins or leaves, only its own keys move. The assignment does not
+//! depend on the order in which consumers joined.
 
 use crate::ids::{ConsumerId, FNV_OFFSET_BASIS, fnv1a_64};
 use std::collections::BTreeSet;
 
-/// Points per consumer.
+/// Number of points (virtual nodes) per consumer on the hash ring.
 pub const POINTS: u32 = 100;
 
-/// Consumers on the circle.
+/// A consistent hash ring of consumers.
 #[derive(Debug, Clone, Default)]
 pub struct Ring {
     points: BTreeSet<(u32, ConsumerId)>,
 }
 
 impl Ring {
-    /// Puts a consumer's points on the circle.
+    /// Adds a consumer's points to the hash ring.
     pub fn insert(&mut self, consumer: ConsumerId) {
         self.points.extend(points_of(consumer));
     }
 
-    /// Takes a consumer's points off the circle.
+    /// Removes a consumer's points from the hash ring.
     pub fn remove(&mut self, consumer: ConsumerId) {
         for point in points_of(consumer) {
             self.points.remove(&point);
         }
     }
 
-    /// The owner of `key` among the consumers that are `allowed`: as if the others had no points.
+    /// Returns the consumer that owns `key`, ignoring the points of consumers that are not
+    /// `allowed`.
     pub fn owner(&self, key: &str, allowed: impl Fn(ConsumerId) -> bool) -> Option<ConsumerId> {
         let start = (hash(key.as_bytes()), ConsumerId(0));
         let is_allowed = |(_, consumer): &&(u32, ConsumerId)| allowed(*consumer);
-        // Nearly always the first part has an owner; each search of the set costs.
+        // Wrapping around is rare, so the second search is done lazily.
         let owner = self.points.range(start..).find(is_allowed);
         owner.or_else(|| self.points.range(..start).find(is_allowed)).map(|(_, consumer)| *consumer)
     }
@@ -46,7 +47,7 @@ fn points_of(consumer: ConsumerId) -> impl Iterator<Item = (u32, ConsumerId)> {
     (0..POINTS).map(move |i| (hash(format!("{consumer}-{i}").as_bytes()), consumer))
 }
 
-/// The place of `bytes` on the circle.
+/// Returns the position of `bytes` on the hash ring.
 pub fn hash(bytes: &[u8]) -> u32 {
     let wide = fnv1a_64(FNV_OFFSET_BASIS, bytes);
     let [.., b4, b5, b6, b7] = (wide ^ (wide >> 32)).to_be_bytes();
@@ -76,7 +77,7 @@ mod tests {
             .collect()
     }
 
-    /// Computed apart from this code, by a few lines of Python written from the specification.
+    /// The expected hashes were computed with an independent implementation of the specification.
     #[test]
     fn hashes_are_pinned() {
         for (text, place) in HASHES {
@@ -94,7 +95,8 @@ mod tests {
         ("15407054124-42", 0xdaa7_f059),
     ];
 
-    /// Clients' keys stay where they are over a restart, so a changed ring is a broken promise.
+    /// Keys must keep their consumers across broker restarts, so the ring's assignment must never
+    /// change.
     #[test]
     fn owners_are_pinned() {
         let all = ring(&[1, 2, 3]);

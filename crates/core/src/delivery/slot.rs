@@ -1,4 +1,4 @@
-//! The messages that are fetched and not finished: one slot each, with its state.
+//! Slots: the in-memory state of each message that is fetched and not finished.
 //!
 //! ```text
 //!            picked            drained           failed
@@ -8,63 +8,62 @@
 //!                                                 └──▶ dead-lettering
 //! ```
 //!
-//! Who moves a slot is decided elsewhere; here the counts follow.
-//!
-//! A slot is small (see the test), because a subscription may hold a million: slots lie in chunks
-//! and are found by [`Index`](super::index::Index); those of one moment of the
-//! [`timers`](super::timers), or of one [`list`](super::list), are linked through the slots
-//! themselves.
-//!
-//! Law: the counts add up to the slots.
+//! A subscription may have a million slots, so they are kept small. They are stored in chunks,
+//! found through a [`SlotIndex`](super::index::SlotIndex), and linked intrusively into
+//! [`timers`](super::timers) and ready [`list`](super::list)s.
 
 use super::index::Index;
 use crate::ids::{Offset, Tick};
 use crate::prefetch::Lines;
 
-/// A slot's number. It is given again once the slot is gone.
+/// The id of a message's slot. It is reused after the slot is freed.
 pub(super) type SlotId = u32;
-/// An open stream's number. It is given again once the stream is gone.
+/// The id of an open consumer stream. It is reused after the stream closes.
 pub(super) type StreamNo = u32;
-/// A key's number, where the gate has keys. It is given again once no message of the key is held.
+/// The id of a message key in a dispatcher. It is reused once no tracked message has that key.
 pub(super) type KeyId = u32;
 
-/// No slot.
+/// The null slot id, which ends a linked list.
 pub(super) const NIL: SlotId = SlotId::MAX;
-/// The stream of a lease whose holder has none.
+/// The placeholder stream id of a leased message whose consumer is disconnected.
 pub(super) const AWAY: StreamNo = StreamNo::MAX;
-/// Slots of one chunk.
+/// Number of slots per allocation chunk.
 const CHUNK_LEN: usize = 256;
-/// Slots for which room is kept while there are none: a queue of few messages takes and frees nothing for each.
+/// Slot capacity that is kept when all slots are freed, so that a low-traffic queue does not
+/// allocate for every message.
 const KEEP: usize = 16;
 
-/// What is happening to a message.
+/// The delivery state of a message that is fetched and not finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// May go out as soon as gate, window and a consumer allow it.
+    /// The message can be dispatched once the dispatcher, the unacked window and a consumer allow
+    /// it.
     Ready,
-    /// In a stream's queue; the connection has not taken it: no attempt, no timer.
+    /// The message is in a consumer's send queue. No attempt is counted and no ack timeout runs
+    /// yet.
     Queued {
         stream: StreamNo,
-        /// Which placing in a queue this is: tells it from earlier ones of the same slot.
+        /// Distinguishes this send queue entry from earlier entries of the same slot.
         ticket: u64,
     },
-    /// With a client; fails at `until`.
+    /// The message is delivered and not acknowledged. The attempt times out at `until`.
     InFlight { stream: StreamNo, until: Tick },
-    /// Failed, and comes again at `until`.
+    /// The last attempt failed, and the message is redelivered at `until`.
     Delayed { until: Tick },
-    /// Poison: waits for an ack, another policy or a seek.
+    /// The message is poison and blocks delivery until an ack, a policy change or a seek.
     Blocked { since: Tick },
-    /// Poison: the copy is being written, or waits until `retry` for another try.
+    /// The message is poison and is being copied to the dead-letter topic. After a failed write,
+    /// `retry` is the time of the next one.
     DeadLettering { retry: Option<Tick> },
 }
 
 impl State {
-    /// Whether a consumer has the message, or is about to.
+    /// Returns whether the message is in a send queue or in flight.
     pub fn is_out(self) -> bool {
         matches!(self, State::Queued { .. } | State::InFlight { .. })
     }
 
-    /// When this state ends by itself.
+    /// Returns when this state times out, if it has a timer.
     pub fn timer(self) -> Option<Tick> {
         match self {
             State::InFlight { until, .. } | State::Delayed { until } => Some(until),
@@ -74,7 +73,7 @@ impl State {
     }
 }
 
-/// [`State`] without its fields.
+/// The discriminant of [`SlotState`], stored apart from its fields to keep slots small.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Tag {
     Ready,
@@ -85,29 +84,32 @@ enum Tag {
     DeadLettering,
 }
 
-/// A message that is fetched and not finished.
+/// The compact in-memory state of a message that is fetched and not finished.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
     pub offset: Offset,
-    /// Ticket, end, or begin of the state. [`u64::MAX`] is no end.
+    /// The ticket, deadline or start time of the current state, depending on `tag`. [`u64::MAX`]
+    /// means no deadline.
     when: u64,
-    /// Neighbours among the slots with the same timer; without a timer, in a list of the gate.
+    /// Links to the neighboring slots in a timer list or, if the slot has no timer, in a ready
+    /// list.
     pub prev: SlotId,
     pub next: SlotId,
     pub key: KeyId,
-    /// Deliveries that count.
+    /// Number of delivery attempts counted so far.
     pub attempts: u32,
     stream: StreamNo,
-    /// In flight: how long the client may hold it, from its delivery to its timer.
+    /// For an in-flight message, the milliseconds from its delivery to its lease expiry.
     pub held_ms: u32,
-    /// Bytes of the body.
+    /// Size of the message body in bytes.
     pub len: u32,
     tag: Tag,
-    /// Whether a consumer may have seen it since the last seek: only then an ack means it.
+    /// Whether a consumer may have received the message since the last seek. If not, an ack for its
+    /// offset is stale.
     pub is_known: bool,
-    /// Whether the driver has the body.
+    /// Whether the driver has the message body cached.
     pub has_body: bool,
-    /// Whether the body is to be read again, or is being read.
+    /// Whether a refetch of the evicted body is queued or in progress.
     pub is_wanted: bool,
 }
 
@@ -145,7 +147,7 @@ impl Slot {
     }
 }
 
-/// How many slots are in which state.
+/// The number of tracked messages in each delivery state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Counts {
     pub ready: u32,
@@ -168,18 +170,19 @@ impl Counts {
         }
     }
 
-    /// How many are with consumers, or poison: those always take places of the window.
+    /// Returns the number of messages that are queued, in flight or poison. These always count
+    /// against the unacked window.
     pub fn out(&self) -> u32 {
         self.queued + self.in_flight + self.blocked + self.dead_lettering
     }
 }
 
-/// All slots of a subscription.
+/// A slab with the slots of all messages that a subscription tracks.
 #[derive(Debug, Clone)]
 pub(super) struct Slots {
-    /// All are full but the last one, which grows.
+    /// Slot storage. Every chunk except the last is full.
     chunks: Vec<Vec<Slot>>,
-    /// First of the unused slots, which are linked by `next`.
+    /// Head of the free list, which is linked through `next`.
     unused: SlotId,
     index: Index,
     counts: Counts,
@@ -211,7 +214,7 @@ impl Slots {
         &mut self.chunks[id as usize / CHUNK_LEN][id as usize % CHUNK_LEN]
     }
 
-    /// The state of what may be gone.
+    /// Returns the state of a slot, without panicking if the slot has been deallocated.
     pub fn state_of(&self, id: SlotId) -> Option<State> {
         Some(self.chunks.get(id as usize / CHUNK_LEN)?.get(id as usize % CHUNK_LEN)?.state())
     }
@@ -228,12 +231,13 @@ impl Slots {
         self.counts
     }
 
-    /// The slots in offset order.
+    /// Returns the slots in offset order.
     pub fn iter(&self) -> impl Iterator<Item = (SlotId, &Slot)> {
         self.index.iter().map(|id| (id, self.get(id)))
     }
 
-    /// Takes in a fetched message as ready. There must be no slot of this offset.
+    /// Allocates a slot for a fetched message in the ready state. `offset` must not have a slot
+    /// yet.
     pub fn insert(&mut self, offset: Offset, key: KeyId, attempts: u32, len: u32) -> SlotId {
         let slot =
             Slot { offset, key, attempts, len, is_known: attempts > 0, has_body: true, ..UNUSED };
@@ -253,7 +257,7 @@ impl Slots {
 
     fn push(&mut self, slot: Slot) -> SlotId {
         if self.chunks.last().is_none_or(|last| last.len() == CHUNK_LEN) {
-            // Most subscriptions need one.
+            // Most subscriptions need only one chunk.
             self.chunks.reserve_exact(self.chunks.is_empty().into());
             self.chunks.push(Vec::new());
         }
@@ -263,7 +267,8 @@ impl Slots {
         (before + last.len() - 1) as SlotId
     }
 
-    /// Puts a slot into another state. It must be in no list and have no timer.
+    /// Sets a slot's state and updates the counts. The slot must not be in a ready list or have a
+    /// timer.
     pub fn set(&mut self, id: SlotId, state: State) {
         let slot = self.get_mut(id);
         slot.is_known |= matches!(state, State::Queued { .. });
@@ -274,14 +279,14 @@ impl Slots {
         *self.counts.of(new_tag) += 1;
     }
 
-    /// Takes a slot out. It must be in no list and have no timer.
+    /// Frees a slot and returns its contents. The slot must not be in a ready list or have a timer.
     pub fn remove(&mut self, id: SlotId) -> Slot {
         let slot = *self.get(id);
         *self.counts.of(slot.tag) -= 1;
         self.len -= 1;
         self.index.remove(slot.offset);
         if self.len == 0 {
-            // A peak is over: its memory goes back.
+            // Release the memory left over from a burst.
             self.chunks.truncate(1);
             if let Some(first) = self.chunks.first_mut() {
                 first.clear();
@@ -289,7 +294,7 @@ impl Slots {
             }
             self.unused = NIL;
         } else {
-            // A queue that still names this slot must not take it for what it was.
+            // Reset the slot, so that a stale send queue entry cannot match its old state.
             *self.get_mut(id) = Slot { next: self.unused, ..UNUSED };
             self.unused = id;
         }

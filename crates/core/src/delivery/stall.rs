@@ -1,20 +1,20 @@
-//! The check against the silent stall: a backlog, a consumer with room, and nothing that moves.
+//! Detects a stalled subscription: one that delivers nothing although it has a backlog and a
+//! consumer with capacity.
 //!
-//! Brokers are hated most for this. So the engine looks at itself: what it finds here is a defect,
-//! of the engine or of its driver, to be logged and counted; never a state that users bring about.
-//!
-//! Law: the check costs a few look-ups, so that it can be made after every turn.
+//! A stall is always a bug in the engine or its driver, never a state that users can cause, and
+//! should be logged and counted. The check is cheap enough to run after every step.
 
 use super::why::Owed;
 use super::{Subscription, Why};
 use crate::ids::{Offset, Tick};
 
-/// How late an answer of the log, or a deadline, may be before that is a defect, in milliseconds.
+/// How long a log read or a timer may be overdue before it is reported as a stall, in milliseconds.
 pub const LATE_MS: u64 = 10_000;
 
 impl Subscription {
-    /// What is wrong, if something is that no state explains: [`Why::Stalled`], or
-    /// [`Why::Overdue`] when the driver owes something for more than [`LATE_MS`].
+    /// Checks for a stall. Returns [`WaitReason::Overdue`] if a log read or timer is overdue by
+    /// more than [`OVERDUE_MS`], and [`WaitReason::Stalled`] if nothing explains the lack of
+    /// progress.
     pub fn stall(&self, now: Tick) -> Option<Why> {
         if self.progress.backlog(self.tail) == 0 || !self.members.any_open() {
             return None;
@@ -38,13 +38,13 @@ impl Subscription {
         is_stalled.then_some(Why::Stalled)
     }
 
-    /// When to look again though nothing has happened: an answer of the log is overdue by then.
-    /// A deadline wakes the driver by itself.
+    /// Returns when the oldest outstanding log read becomes overdue, so that the driver can check
+    /// for a stall even if no event arrives.
     pub fn overdue_at(&self) -> Option<Tick> {
         self.asked().map(|(asked, _)| asked.after_ms(LATE_MS + 1))
     }
 
-    /// When the oldest read was asked for that is not answered, and where it begins.
+    /// Returns the request time and first offset of the oldest outstanding log read.
     fn asked(&self) -> Option<(Tick, Offset)> {
         self.reader.asked().into_iter().chain(self.bodies.asked()).min()
     }

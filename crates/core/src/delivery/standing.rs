@@ -1,8 +1,6 @@
-//! How single tasks stand, for people who look.
+//! Read-only queries for the status of individual tasks.
 //!
-//! What this leaves to others: what a message says itself, such as when it is due.
-//!
-//! Law: it only looks; a list is as long as its caller says.
+//! Information that is only in the message itself, such as its delivery time, is not included.
 
 use super::Subscription;
 use super::fair::KeyLimit;
@@ -11,48 +9,47 @@ use super::records::{Ending, Parked, Saved};
 use super::slot::State;
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 
-/// How a task stands with one subscription.
+/// The status of a task in one subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Standing {
-    /// What is happening to it.
     pub phase: Phase,
-    /// Deliveries that count.
+    /// Number of delivery attempts counted so far.
     pub attempts: u32,
-    /// Why the last one failed, if one has.
+    /// The reason why the last delivery failed, if any did.
     pub failure: Option<String>,
-    /// What it has beside its message.
+    /// The task's checkpoint, status text and park state.
     pub saved: Saved,
 }
 
-/// What is happening to a task.
+/// The lifecycle phase of a task in one subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Phase {
-    /// It waits for its time or its turn.
+    /// The task waits for its delivery time or for its turn.
     #[default]
     Waiting,
-    /// Its key is at a limit.
+    /// The task's fairness key has reached its concurrency or rate limit.
     Limited(KeyLimit),
-    /// It waits for this earlier submit of the same job.
+    /// The task waits for the earlier task at this offset, which has the same deduplication key.
     Following(Offset),
-    /// A consumer has it.
+    /// The task has been dispatched to a consumer.
     Running {
-        /// Who.
         consumer: ConsumerId,
-        /// From when and until when, once its time runs.
+        /// The start and expiry of the lease, once the delivery attempt has started.
         lease: Option<(WallMs, WallMs)>,
     },
-    /// It failed, and comes again then.
+    /// The task failed and will be redelivered at this time.
     Retrying(WallMs),
-    /// It waits for a person.
+    /// The task is suspended until it is resumed.
     Parked(Parked),
-    /// It failed for good, and is not finished.
+    /// The task has exhausted its redeliveries, and is blocked or being dead-lettered.
     Blocked,
-    /// It is finished: by an ack, unless something else is remembered.
+    /// The task is finished. `None` means that it was acknowledged, or that no other outcome is on
+    /// record.
     Finished(Option<Ending>),
 }
 
 impl Subscription {
-    /// How the task at `offset` stands.
+    /// Returns the status of the task at `offset`.
     pub fn standing(&self, now: Tick, offset: Offset) -> Standing {
         let failed = self.progress.attempts(offset);
         let holder = self.slots.find(offset).and_then(|id| self.holder(id));
@@ -95,7 +92,8 @@ impl Subscription {
         }
     }
 
-    /// Unfinished tasks, some of them twice: at most `len_max` each of those that run, are parked, have failed, and are oldest.
+    /// Returns a sample of unfinished tasks: up to `len_max` each of the running, parked, failed
+    /// and oldest ones. An offset may occur more than once.
     pub fn unfinished(&self, len_max: usize) -> impl Iterator<Item = Offset> {
         let counts = self.slots.counts();
         let out = self

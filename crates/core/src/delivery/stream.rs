@@ -1,7 +1,8 @@
-//! What the engine knows of the open streams: queue, room, and how much each client holds.
+//! The engine's view of the open consumer streams: their send queues, capacity and in-flight
+//! counts.
 //!
-//! Law: queue length plus room is what the stream was opened with, whatever becomes of the
-//! messages: one that is settled or void while queued keeps its place until it is drained.
+//! Invariant: queue length plus free capacity equals the capacity that the stream was opened with.
+//! A cancelled entry occupies capacity until it is drained.
 
 use super::slot::{SlotId, StreamNo};
 use crate::ids::{ConsumerId, Offset};
@@ -9,23 +10,25 @@ use crate::prefetch::Lines;
 use crate::small_map::SmallMap;
 use std::collections::{BTreeSet, VecDeque};
 
-/// One open stream.
+/// The delivery state of one open consumer stream.
 #[derive(Debug, Clone)]
 pub(super) struct Stream {
     pub consumer: ConsumerId,
     room: u32,
-    /// Placed and not drained, in delivery order: slot and ticket.
+    /// The send queue: the slot and ticket of each message that the connection has not taken yet,
+    /// in delivery order.
     queue: VecDeque<(SlotId, u64)>,
-    /// How many are drained and neither settled nor failed.
+    /// Number of messages that are delivered and not yet acknowledged or failed.
     pub in_flight: u32,
-    /// What a client that reads ahead has taken and its application may not have seen, in
-    /// delivery order; `None` for a client that does not read ahead.
+    /// Messages in a prefetching client's buffer that its application may not have seen, in
+    /// delivery order. `None` if the client does not prefetch.
     pub ahead: Option<VecDeque<(SlotId, u64)>>,
-    /// Most messages that it holds, if it is a worker's.
+    /// For a task worker, the maximum number of messages that it may hold at once.
     pub concurrency: Option<u32>,
-    /// Its worker has its hands full with other topics, until its connection takes something again.
+    /// Whether the worker is occupied with tasks of other topics. Cleared when its connection next
+    /// takes a message.
     pub is_busy: bool,
-    /// Leases of its consumer from before it was opened, of which that has not spoken yet.
+    /// Leases that the consumer held before this stream opened and has not renewed since.
     pub inherited: BTreeSet<Offset>,
 }
 
@@ -40,7 +43,8 @@ impl Stream {
         self.queue.push_back((id, ticket));
     }
 
-    /// The connection took one; `None` when it claims more than there was.
+    /// Removes the oldest send queue entry after the connection took it, and frees its capacity.
+    /// Returns `None` if the queue is empty.
     pub fn pop(&mut self) -> Option<(SlotId, u64)> {
         let drained = self.queue.pop_front()?;
         self.is_busy = false;
@@ -48,24 +52,26 @@ impl Stream {
         Some(drained)
     }
 
-    /// What has not begun, in delivery order: taken ahead, then queued.
+    /// Returns the messages whose delivery attempt has not started, in delivery order: those in the
+    /// client's prefetch buffer, then those in the send queue.
     pub fn queued(&self) -> impl Iterator<Item = (SlotId, u64)> {
         self.ahead.iter().flatten().chain(&self.queue).copied()
     }
 
-    /// Takes the oldest message that was taken ahead, if its ticket is at most `ticket`.
+    /// Removes and returns the oldest message in the client's prefetch buffer, if its ticket is at
+    /// most `ticket`.
     pub fn next_ahead(&mut self, ticket: u64) -> Option<(SlotId, u64)> {
         self.ahead.as_mut()?.pop_front_if(|(_, oldest)| *oldest <= ticket)
     }
 
-    /// How many messages are queued or with the client.
+    /// Returns the number of messages that are in the send queue, prefetched or in flight.
     pub fn held(&self) -> u64 {
         let ahead = self.ahead.as_ref().map_or(0, VecDeque::len);
         (self.queue.len() + ahead) as u64 + u64::from(self.in_flight)
     }
 }
 
-/// All open streams.
+/// The open consumer streams of a subscription.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Streams {
     numbers: SmallMap<ConsumerId, StreamNo>,
@@ -78,7 +84,7 @@ impl Streams {
         [self.list.first().map(Lines::of), queue].map(Option::unwrap_or_default)
     }
 
-    /// The number of a consumer's stream.
+    /// Returns the id of a consumer's open stream.
     pub fn number(&self, consumer: ConsumerId) -> Option<StreamNo> {
         self.numbers.get(&consumer).copied()
     }
@@ -99,11 +105,11 @@ impl Streams {
         self.get(stream).is_some_and(Stream::has_room)
     }
 
-    /// Opens a stream of a consumer that has none.
+    /// Opens a stream for a consumer, which must not have one already.
     pub fn open(&mut self, consumer: ConsumerId, room: u32) -> StreamNo {
         let unused = self.list.iter().position(Option::is_none);
         let place = unused.unwrap_or_else(|| {
-            // Most subscriptions have one.
+            // Most subscriptions have only one stream.
             self.list.reserve_exact(self.list.is_empty().into());
             self.list.push(None);
             self.list.len() - 1
@@ -122,7 +128,7 @@ impl Streams {
         place as StreamNo
     }
 
-    /// Takes a consumer's stream out.
+    /// Removes and returns a consumer's stream.
     pub fn close(&mut self, consumer: ConsumerId) -> Option<(StreamNo, Stream)> {
         let number = self.numbers.remove(&consumer)?;
         let stream = self.list.get_mut(number as usize)?.take()?;

@@ -1,37 +1,37 @@
-//! Slots by the moment at which their state ends, and what follows for delayed messages: those that
-//! failed and wait for their next delivery.
+//! Per-message timers, and the accounting for delayed messages: failed ones that wait for
+//! redelivery.
 //!
-//! Delayed messages stand outside the window and the look-ahead, so that ten thousand that wait for
-//! an hour hold up nobody; in KeyShared they hold their keys. They have a limit of their own,
-//! [`Config::delayed_max`](super::Config::delayed_max): each one beyond it takes a place of the
-//! window, so that delivery pauses where nearly everything fails instead of wearing out the whole
-//! backlog. Whoever asked for one message at a time has order over retries: there none stands outside.
+//! Delayed messages count against neither the unacked window nor the look-ahead, so thousands of
+//! long delays do not hold up other messages. In `KeyShared` they still hold up their keys. Those
+//! beyond [`EngineConfig::delayed_max`](super::EngineConfig::delayed_max) do count, so that
+//! delivery pauses when nearly everything fails instead of using up the attempts of the whole
+//! backlog. With strict ordering (one consumer and a window of 1), every delayed message counts.
 //!
-//! Law: a slot has a timer exactly while its state has one; what a timer costs does not grow with
-//! how many there are, but for the logarithm.
+//! Invariant: a slot is in the timer map exactly while its state has a deadline.
 
 use super::slot::{NIL, SlotId, Slots, State};
 use super::{Effect, Subscription};
 use crate::ids::{Offset, Tick};
 use crate::small_map::SmallMap;
 
-/// Delayed messages of a subscription outside its window, unless configured otherwise.
+/// Default for the number of messages that may wait for redelivery without counting against the
+/// unacked window.
 pub const DELAYED_MAX: u32 = 65_536;
 
-/// All timers of a subscription's messages.
+/// The per-message timers of a subscription, ordered by deadline.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Timers {
-    /// First slot of each moment; the others of it are linked through the slots.
+    /// The first slot for each deadline. Other slots with that deadline are linked from it.
     first: SmallMap<Tick, SlotId>,
 }
 
 impl Timers {
-    /// The earliest timer.
+    /// Returns the earliest deadline.
     pub fn next(&self) -> Option<Tick> {
         self.first.keys().next().copied()
     }
 
-    /// Messages whose timer is due, earliest first.
+    /// Returns the offsets whose timers have expired, ordered by deadline and then by offset.
     pub fn due(&self, slots: &Slots, now: Tick) -> Vec<Offset> {
         let mut due = Vec::new();
         for (_, first) in self.first.range(..=now) {
@@ -46,7 +46,8 @@ impl Timers {
         due
     }
 
-    /// Sets the timer of a slot's state, if it has one. The slot must be in no list.
+    /// Starts the timer of a slot's current state, if it has one. The slot must not be in a ready
+    /// list.
     pub fn start(&mut self, slots: &mut Slots, id: SlotId) {
         let Some(tick) = slots.get(id).state().timer() else { return };
         let next = self.first.insert(tick, id).unwrap_or(NIL);
@@ -57,7 +58,7 @@ impl Timers {
         }
     }
 
-    /// Stops the timer of a slot's state, if it has one.
+    /// Stops the timer of a slot's current state, if it has one.
     pub fn stop(&mut self, slots: &mut Slots, id: SlotId) {
         let Some(tick) = slots.get(id).state().timer() else { return };
         let (prev, next) = (slots.get(id).prev, slots.get(id).next);
@@ -75,8 +76,8 @@ impl Timers {
 }
 
 impl Subscription {
-    /// Lets a failed message wait for its next delivery. As many as the window has keep their
-    /// bodies if there is room, so that what fails now and then is not read twice; others are evicted.
+    /// Schedules a failed message for redelivery at `until`. Up to one window of delayed messages
+    /// keep their bodies cached if memory allows, so that occasional failures need no second read.
     pub(super) fn delay(&mut self, id: SlotId, until: Tick, out: &mut Vec<Effect>) {
         self.put(id, State::Delayed { until });
         let are_many = self.slots.counts().delayed > self.config.window_max;
@@ -85,7 +86,8 @@ impl Subscription {
         }
     }
 
-    /// How many delayed messages take no place of the window, nor of the look-ahead.
+    /// Returns the number of messages waiting for redelivery that count against neither the unacked
+    /// window nor the look-ahead.
     pub(super) fn delayed_outside(&self) -> u32 {
         match self.config.keeps_order() {
             true => 0,
@@ -93,13 +95,13 @@ impl Subscription {
         }
     }
 
-    /// How many places of the window are taken.
+    /// Returns the number of messages that count against the unacked window.
     pub(super) fn window_used(&self) -> u32 {
         let counts = self.slots.counts();
         counts.out() + counts.delayed - self.delayed_outside()
     }
 
-    /// Whether the window lets another message go.
+    /// Returns whether the unacked window has space for another message.
     pub(super) fn has_window(&self) -> bool {
         self.window_used() < self.config.window_max.max(1)
     }

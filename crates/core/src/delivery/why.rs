@@ -1,7 +1,7 @@
-//! Why a subscription does not move, and its figures.
+//! Explains why a subscription is not delivering, and reports its statistics.
 //!
-//! Law: while there is a backlog, after every step there is a reason; [`Why::Stalled`] is never
-//! seen. The property tests hold the engine to this.
+//! Invariant: a subscription with a backlog has a reason to wait after every step. The property
+//! tests check that [`WaitReason::Stalled`] never occurs.
 
 use super::Subscription;
 use super::deferred::DEFERRED_MAX;
@@ -13,141 +13,125 @@ use crate::policy::SubscriptionType;
 use std::fmt;
 use std::sync::Arc;
 
-/// The first reason why a subscription does not move.
+/// The main reason why a subscription is not delivering messages right now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Why {
-    /// Everything is finished.
+    /// The subscription has no backlog.
     Drained,
     /// No consumer has an open stream.
     NoConsumer,
-    /// Messages are ready; the streams of the consumers that they would go to have no room.
+    /// Messages are ready, but the streams of their consumers have no capacity.
     ConsumersFull,
-    /// Messages are ready; `max` others are out unsettled, and more are not allowed.
+    /// Messages are ready, but the limit of unacknowledged messages is reached.
     WindowFull {
-        /// `max_unacked_messages`.
+        /// The value of `max_unacked_messages`.
         max: u32,
     },
-    /// Messages are ready; so many others are delayed that they have filled the window, too.
+    /// Messages are ready, but so many others wait for redelivery that they fill the unacked
+    /// window.
     DelayedFull {
-        /// `delayed_max`.
+        /// The number of messages that may wait for redelivery outside the window (`delayed_max`).
         max: u32,
     },
-    /// Messages are ready; no more may go in this second.
+    /// Messages are ready, but the subscription's dispatch rate limit is reached.
     RateLimited {
-        /// When the next one may go, in milliseconds from now.
+        /// Milliseconds until the next message may be dispatched.
         in_ms: u64,
     },
-    /// Messages are ready; all their keys are at their limits.
+    /// Messages are ready, but all their fairness keys have reached a concurrency or rate limit.
     KeyLimited {
-        /// That of the oldest.
+        /// The fairness key of the oldest ready message.
         key: Arc<str>,
-        /// Which limit.
         limit: KeyLimit,
     },
-    /// What is left waits for its time.
+    /// All remaining messages have a delivery time in the future.
     NotDue {
         /// The message that is due first.
         offset: Offset,
-        /// When, in milliseconds from now.
+        /// Milliseconds until the message is due.
         in_ms: u64,
     },
-    /// So many wait for their time that the log is not read further.
+    /// So many messages wait for their delivery time that the subscription has stopped reading the
+    /// log.
     DeferredFull,
-    /// What is left waits for somebody to resume it.
+    /// The remaining tasks are parked and wait to be resumed.
     Parked {
-        /// One of them.
+        /// The offset of one of the parked tasks.
         offset: Offset,
     },
-    /// KeyShared: a poisoned message holds its key.
+    /// A poison message blocks its key in a `KeyShared` subscription.
     KeyBlocked {
-        /// The key.
         key: Arc<str>,
-        /// The message.
         offset: Offset,
-        /// How long it has been blocking, in milliseconds.
+        /// How long the message has been blocking, in milliseconds.
         for_ms: u64,
-        /// Deliveries made.
+        /// Number of delivery attempts made.
         attempts: u32,
-        /// Why the last one failed.
+        /// The reason why the last delivery failed.
         reason: String,
     },
-    /// A poisoned message holds everything behind it.
+    /// A poison message blocks all later messages.
     Blocked {
-        /// The message.
         offset: Offset,
-        /// How long it has been blocking, in milliseconds.
+        /// How long the message has been blocking, in milliseconds.
         for_ms: u64,
-        /// Deliveries made.
+        /// Number of delivery attempts made.
         attempts: u32,
-        /// Why the last one failed.
+        /// The reason why the last delivery failed.
         reason: String,
     },
-    /// The dead-letter copy cannot be written.
+    /// Writing a poison message to the dead-letter topic has failed and is being retried.
     DeadLetterFailing {
-        /// The message.
         offset: Offset,
-        /// Failed tries.
+        /// Number of failed dead-letter writes.
         tries: u32,
-        /// When the next try is due, in milliseconds from now; `None` while one is under way.
+        /// Milliseconds until the next dead-letter write, or `None` while one is in progress.
         in_ms: Option<u64>,
-        /// What the last try said.
+        /// The error of the last dead-letter write.
         error: String,
     },
-    /// The dead-letter copy is being written.
-    DeadLettering {
-        /// The message.
-        offset: Offset,
-    },
-    /// The first unfinished message waits for its re-delivery.
+    /// A poison message is being written to the dead-letter topic.
+    DeadLettering { offset: Offset },
+    /// The first unfinished message waits for its redelivery.
     AwaitingRetry {
-        /// The message.
         offset: Offset,
-        /// When it is due, in milliseconds from now.
+        /// Milliseconds until the redelivery.
         in_ms: u64,
     },
-    /// The first unfinished message is in a stream's queue; the connection does not take it.
-    AwaitingDrain {
-        /// The message.
-        offset: Offset,
-        /// Whose stream.
-        consumer: ConsumerId,
-    },
-    /// The first unfinished message is with a client.
+    /// The first unfinished message is in a consumer's send queue, and the connection has not taken
+    /// it.
+    AwaitingDrain { offset: Offset, consumer: ConsumerId },
+    /// The first unfinished message is delivered and waits for an ack.
     AwaitingAck {
-        /// The message.
         offset: Offset,
-        /// Whose client.
         consumer: ConsumerId,
-        /// When it comes back if nobody settles it, in milliseconds from now.
+        /// Milliseconds until the ack timeout.
         in_ms: u64,
     },
-    /// KeyShared: only consumers without a stream want the first unfinished message's key.
-    NoConsumerForKey {
-        /// The key.
-        key: Arc<str>,
-        /// The message.
-        offset: Offset,
-    },
-    /// The log cannot be read.
+    /// In a `KeyShared` subscription, the key of the first unfinished message matches only
+    /// disconnected consumers.
+    NoConsumerForKey { key: Arc<str>, offset: Offset },
+    /// Reading the log has failed and will be retried.
     ReadFailing {
-        /// When the next try is due, in milliseconds from now.
+        /// Milliseconds until the read is retried.
         in_ms: u64,
     },
-    /// The log is being read.
+    /// The subscription waits for a log read to complete.
     Fetching,
-    /// The driver owes an answer of the log or a deadline: a defect of the broker.
+    /// A log read or timer is overdue, which indicates a bug in the broker.
     Overdue {
-        /// What it owes.
         owed: Owed,
-        /// Since when, in milliseconds.
+        /// How long the operation has been overdue, in milliseconds.
         for_ms: u64,
     },
-    /// Nothing holds it: a defect of the broker, see [`Subscription::stall`].
+    /// Nothing explains the lack of progress, which indicates a bug in the broker. See
+    /// [`DeliveryEngine::stall`].
     Stalled,
 }
 
 impl Why {
-    /// The reason as a word for programs, which stays when the sentence is put better.
+    /// Returns a stable, machine-readable code for the reason. Unlike the `Display` text, it does
+    /// not change between releases.
     pub fn code(&self) -> &'static str {
         match self {
             Why::Drained => "drained",
@@ -175,15 +159,15 @@ impl Why {
     }
 }
 
-/// What the driver may owe.
+/// An operation that the delivery engine is waiting for and that can become overdue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owed {
-    /// The answer to a read of the log.
+    /// A read of the log has not completed.
     Read {
-        /// Where the read began.
+        /// The first offset of the read.
         from: Offset,
     },
-    /// The event that a deadline has passed.
+    /// A timer has expired, but the `Deadline` event has not arrived.
     Deadline,
 }
 
@@ -193,35 +177,37 @@ impl fmt::Display for Why {
             Why::Drained => f.write_str("drained: every message is finished"),
             Why::NoConsumer => f.write_str("no consumer has an open stream"),
             Why::ConsumersFull => {
-                f.write_str("consumers have no room: they do not read fast enough")
+                f.write_str("consumers have no capacity: they do not read fast enough")
             }
             Why::WindowFull { max } => {
-                write!(f, "window full: {max} messages are out unacknowledged")
+                write!(f, "window full: {max} messages are unacknowledged")
             }
             Why::DelayedFull { max } => write!(
                 f,
-                "more than {max} messages have failed and wait for their next delivery: others go \
-                 when some of these are due or acknowledged"
+                "more than {max} messages have failed and wait for redelivery: delivery \
+                 resumes when some of them are due or acknowledged"
             ),
             Why::RateLimited { in_ms } => {
                 write!(
                     f,
-                    "max_subscription_dispatch_rate is reached: the next message goes in {}",
+                    "max_subscription_dispatch_rate is reached: the next message is \
+                     delivered in {}",
                     Span(*in_ms)
                 )
             }
             Why::KeyLimited { key, limit } => {
-                write!(f, "a task of `{}` waits for {limit}", key.escape_debug())
+                write!(f, "a task with key `{}` waits for {limit}", key.escape_debug())
             }
             Why::NotDue { offset, in_ms } => {
                 write!(f, "nothing is due: offset {offset} is next, in {}", Span(*in_ms))
             }
             Why::DeferredFull => write!(
                 f,
-                "{DEFERRED_MAX} messages wait for their time: later ones are read as these come due"
+                "{DEFERRED_MAX} messages wait for their delivery time: later messages are \
+                 read as these become due"
             ),
             Why::Parked { offset } => {
-                write!(f, "offset {offset} is parked until somebody resumes it")
+                write!(f, "offset {offset} is parked until it is resumed")
             }
             Why::KeyBlocked { key, offset, for_ms, attempts, reason } => write!(
                 f,
@@ -247,21 +233,22 @@ impl fmt::Display for Why {
                 write!(f, "dead-letter copy of offset {offset} is being written")
             }
             Why::AwaitingRetry { offset, in_ms } => {
-                write!(f, "offset {offset} waits for its re-delivery in {}", Span(*in_ms))
+                write!(f, "offset {offset} will be redelivered in {}", Span(*in_ms))
             }
             Why::AwaitingDrain { offset, consumer } => write!(
                 f,
-                "offset {offset} is queued for consumer `{consumer}`, whose connection takes nothing"
+                "offset {offset} is queued for consumer `{consumer}`, whose connection is \
+                 not reading"
             ),
             Why::AwaitingAck { offset, consumer, in_ms } => write!(
                 f,
-                "offset {offset} is with consumer `{consumer}`, not acknowledged; \
-                 it comes back in {}",
+                "offset {offset} is in flight to consumer `{consumer}`; its ack timeout \
+                 expires in {}",
                 Span(*in_ms)
             ),
             Why::NoConsumerForKey { key, offset } => write!(
                 f,
-                "offset {offset} has key `{}`, which only consumers without a stream want",
+                "offset {offset} has key `{}`, which matches only disconnected consumers",
                 key.escape_debug()
             ),
             Why::ReadFailing { in_ms } => {
@@ -277,9 +264,9 @@ impl fmt::Display for Why {
                 let span = Span(*for_ms);
                 write!(f, " is overdue for {span}, which is a defect of the broker")
             }
-            Why::Stalled => {
-                f.write_str("stalled: nothing holds it, which is a defect of the broker")
-            }
+            Why::Stalled => f.write_str(
+                "stalled: nothing is blocking delivery, which is a defect of the broker",
+            ),
         }
     }
 }
@@ -288,14 +275,14 @@ impl fmt::Display for KeyLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             KeyLimit::Concurrency { max } => {
-                write!(f, "a place among the {max} of its key that may run")
+                write!(f, "the key's concurrency limit of {max}")
             }
-            KeyLimit::Rate { in_ms } => write!(f, "the rate of its key, {} more", Span(*in_ms)),
+            KeyLimit::Rate { in_ms } => write!(f, "the key's rate limit, {} more", Span(*in_ms)),
         }
     }
 }
 
-/// Milliseconds as seconds.
+/// Displays milliseconds as seconds with one decimal.
 struct Span(u64);
 
 impl fmt::Display for Span {
@@ -304,7 +291,7 @@ impl fmt::Display for Span {
     }
 }
 
-/// `: reason`, or nothing.
+/// Displays a reason as `: reason`, or as nothing if it is empty.
 struct Because<'a>(&'a str);
 
 impl fmt::Display for Because<'_> {
@@ -313,33 +300,34 @@ impl fmt::Display for Because<'_> {
     }
 }
 
-/// Figures of a subscription.
+/// A snapshot of a subscription's message and consumer counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
-    /// Messages that are not finished.
+    /// Number of messages that are not finished.
     pub backlog: u64,
-    /// Fetched messages that may go, or wait for their key.
+    /// Number of fetched messages that are ready for dispatch or wait for their key.
     pub ready: u64,
-    /// In streams' queues.
+    /// Number of messages in the consumers' send queues.
     pub queued: u64,
-    /// With clients.
+    /// Number of messages that are delivered and not acknowledged.
     pub in_flight: u64,
-    /// Waiting for their re-delivery.
+    /// Number of failed messages that wait for redelivery.
     pub waiting_redelivery: u64,
-    /// Blocking, whether or not they were read since a restart.
+    /// Number of poison messages that block delivery, including those not read since a restart.
     pub blocked: u64,
-    /// Being copied to the dead-letter topic.
+    /// Number of messages being copied to the dead-letter topic.
     pub dead_lettering: u64,
-    /// Consumers with an open stream.
+    /// Number of consumers with an open stream.
     pub consumers: u64,
-    /// Consumers that have just subscribed and may open a stream.
+    /// Number of consumers that have just subscribed and have not opened a stream yet.
     pub expected: u64,
-    /// Attached consumers, also those without a stream.
+    /// Number of attached consumers, with or without a stream.
     pub attached: u64,
 }
 
 impl Subscription {
-    /// Figures; costs as much as there are failures, holes and consumers.
+    /// Returns the subscription's statistics, in time linear in the number of failed messages and
+    /// consumers.
     pub fn stats(&self, now: Tick) -> Stats {
         let counts = self.slots.counts();
         let consumers = self.streams.len();
@@ -357,12 +345,13 @@ impl Subscription {
         }
     }
 
-    /// How many messages `consumer` holds, in its stream's queue and in its hands.
+    /// Returns the number of messages that are queued for `consumer` or delivered to it and not
+    /// acknowledged.
     pub fn held_by(&self, consumer: ConsumerId) -> u64 {
         self.streams.of(consumer).map_or(0, |stream| stream.held())
     }
 
-    /// The first reason why it does not move.
+    /// Returns the main reason why the subscription is not delivering messages right now.
     pub fn why(&self, now: Tick) -> Why {
         if self.progress.backlog(self.tail) == 0 {
             return Why::Drained;
@@ -388,7 +377,8 @@ impl Subscription {
             if counts.out() < max && !self.config.keeps_order() {
                 return Why::DelayedFull { max: self.config.delayed_max };
             }
-            // A window full of what nobody can settle has a better explanation, below.
+            // If only poison or delayed messages fill the window, report the more specific reason
+            // below.
             if counts.queued + counts.in_flight > 0 {
                 return Why::WindowFull { max };
             }
@@ -417,7 +407,7 @@ impl Subscription {
             return Why::KeyLimited { key: gate.key(ready.key), limit };
         }
         let holding = || {
-            // A ready message that waits for others of its key, or to be read, holds nothing up.
+            // A ready message that waits for its key or for its body is not the cause.
             let is_idle = |id, slot: &Slot| {
                 has_sendable || slot.is_wanted || self.gate.is_behind(&self.slots, id)
             };
@@ -434,7 +424,7 @@ impl Subscription {
         }
     }
 
-    /// What messages wait for that have no slot.
+    /// Returns what the scheduled or parked messages are waiting for, or `None` if there are none.
     pub(super) fn why_deferred(&self, now: Tick) -> Option<Why> {
         let tasks = self.progress.tasks();
         Some(match self.deferred.first() {
@@ -493,7 +483,7 @@ fn count(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// Milliseconds from one moment to another; 0 if it has passed.
+/// Returns the milliseconds from `from` to `to`, or 0 if `to` is earlier.
 fn span(from: Tick, to: Tick) -> u64 {
     to.0.saturating_sub(from.0)
 }

@@ -1,5 +1,5 @@
-//! Sequences: table tests, and a client that sends again whatever was not answered, against a log
-//! that fails and restarts.
+//! Tests of producer deduplication, including a simulated client that resends unacknowledged
+//! batches to a log that fails and restarts.
 
 use super::*;
 use proptest::prelude::*;
@@ -68,7 +68,7 @@ fn what_is_remembered_is_bounded() {
     sequences.open(P);
     for n in 1..=RUNS_MAX as u64 + 1 {
         assert_eq!(sequences.admit(&origin(1, n), 1), Admission::Append);
-        // Other producers' messages lie between.
+        // The offsets have gaps, as if other producers wrote in between.
         sequences.stored(&origin(1, n), 1, Offset(2 * n));
     }
     let last = RUNS_MAX as u64 + 1;
@@ -86,7 +86,7 @@ fn what_is_remembered_is_bounded() {
 #[test]
 fn who_was_silent_longest_is_forgotten_first_also_after_others_were() {
     let (mut sequences, max) = (Sequences::default(), PRODUCERS_MAX as u64);
-    // Producer 1 goes first; 2 would be next, and comes back just before.
+    // Producer 1 is evicted first. Producer 2 would be next, but is used again just in time.
     for id in (0..max).chain([0, max, 2, max + 1]) {
         sequences.open(ProducerId(id));
     }
@@ -105,20 +105,20 @@ fn a_checkpoint_and_the_log_behind_it_say_the_same() {
     for (id, epoch, last, runs) in sequences.export() {
         again.import(id, epoch, last, runs.collect());
     }
-    // What both know is told twice and counts once.
+    // The restored state gives the same epoch, sequence number and offsets.
     assert_eq!(again.open(P), Opened { epoch: 2, last_sequence: 9 });
     for n in 1..10 {
         assert_eq!(again.admit(&origin(2, n), 1), Admission::Duplicate(Offset(n * n)));
     }
 }
 
-/// What a client and the weather between it and the broker can do.
+/// A step of the simulation: a client action or a failure.
 #[derive(Debug, Clone)]
 enum Act {
     Send {
         messages: u32,
     },
-    /// The group that is being written ends, well or not.
+    /// The current group commit completes, successfully or not.
     Group {
         written: bool,
     },
@@ -136,16 +136,16 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
     prop::collection::vec(act, 1..80)
 }
 
-/// A client that sends again whatever was not answered, against a log that may fail and restart.
+/// A simulated client that resends unacknowledged batches, and a log that may fail and restart.
 #[derive(Default)]
 struct World {
     sequences: Sequences,
     epoch: u32,
-    /// What the log has: which message is at which offset.
+    /// The message id stored at each offset of the log.
     log: Vec<u64>,
-    /// Admitted in the present group.
+    /// The batches admitted in the current group commit.
     group: Vec<(Origin, u32)>,
-    /// Sent and not answered: first sequence, count, message of the first.
+    /// Unacknowledged batches: first sequence number, message count and id of the first message.
     unanswered: VecDeque<(u64, u32, u64)>,
     next_sequence: u64,
     next_message: u64,
@@ -180,7 +180,7 @@ impl World {
         }
     }
 
-    /// Opens again and sends again what was not answered, as a client does.
+    /// Reopens the producer and resends all unacknowledged batches, as a real client does.
     fn reconnect(&mut self) {
         self.end_group(true);
         let opened = self.sequences.open(P);
@@ -209,7 +209,8 @@ proptest! {
                 Act::Group { written } => world.end_group(written),
                 Act::Reconnect => world.reconnect(),
                 Act::Restart => {
-                    // The group dies with the process; the rest comes from the log.
+                    // The crash loses the current group commit. All other state is recovered from
+                    // the log.
                     world.sequences.take_back();
                     world.group.clear();
                     let mut again = Sequences::default();

@@ -1,44 +1,46 @@
-//! Every order in which a store can answer an owner and two heirs, and the mistakes that break the law.
+//! Model check of the upload and fencing protocol. It explores every order of object store
+//! responses for one owner and up to two successors, and checks that injected bugs are detected.
 
 use super::*;
 use std::collections::BTreeSet;
 
-/// Objects that the owner ships, and heirs that come. More of both at once is a minute's work and shows no more.
+/// The explored configurations, as (objects uploaded, successors). Raising both at once takes a
+/// minute and finds nothing more.
 const CASTS: [(u64, usize); 2] = [(2, 1), (1, 2)];
 
-/// A way to get it wrong.
+/// A protocol bug that the model check must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mistake {
-    /// "Exists already" is taken for a success.
+    /// The owner treats "already exists" as a successful create.
     TrustsExists,
-    /// Acks leave as objects arrive, and not in order.
+    /// The owner acknowledges objects as they are stored, without waiting for earlier ones.
     AcksOutOfOrder,
-    /// Somebody tidies up, and takes a fence away.
+    /// Garbage collection deletes a fence.
     DeletesFences,
-    /// The catalog says where the end is before the fence is there.
+    /// A successor records the end of the log in the catalog before the fence exists.
     SealsFirst,
-    /// An heir ends the owner where a list ends, which may lag behind.
+    /// A successor takes the end of the log from an object listing, which may be stale.
     TrustsLists,
 }
 
-/// Who asks.
+/// The sender of an object store request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Who {
     Owner,
     Heir(usize),
 }
 
-/// Everything that there is at one moment.
+/// One state of the model: the object store, the owner, the successors and the pending requests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct World {
-    /// Objects that the owner will ship.
+    /// Number of objects that the owner will upload.
     shipped: u64,
     store: BTreeMap<u64, Object>,
     owner: Shipper,
     heirs: Vec<Option<Heir>>,
-    /// What was asked and has no answer yet.
+    /// Requests that have not received a response yet.
     asked: BTreeSet<(Who, Ask)>,
-    /// Creates that were given up by who asked, and may arrive all the same.
+    /// Create requests that timed out at the sender but may still reach the object store.
     late: BTreeSet<(Who, u64)>,
 }
 
@@ -61,7 +63,7 @@ impl World {
         }
     }
 
-    /// The store carries out a create; whether there was none.
+    /// Applies a create request to the object store, and returns whether the object is new.
     fn arrive(&mut self, who: Who, number: u64) -> bool {
         let is_new = !self.store.contains_key(&number);
         self.store.entry(number).or_insert(World::object(who, number));
@@ -81,7 +83,7 @@ impl World {
         self
     }
 
-    /// Every world that can come next.
+    /// Returns all states reachable in one step.
     fn next(&self, mistake: Option<Mistake>) -> Vec<World> {
         let mut next = Vec::new();
         let mut owner = self.clone();
@@ -91,7 +93,7 @@ impl World {
             owner.ask(Who::Owner, ask);
             next.push(owner);
         }
-        // Which of them comes first makes no difference.
+        // Successors are interchangeable, so only the first unstarted one is started.
         if let Some(heir) = self.heirs.iter().position(Option::is_none) {
             let mut world = self.clone();
             let (made, ask) = Heir::after(0);
@@ -119,12 +121,12 @@ impl World {
                         (Some(Mistake::TrustsExists), Who::Owner) => Created::Yes,
                         _ => Created::Exists,
                     };
-                    // It arrives, and the answer does or does not.
+                    // The request arrives, and the response is either delivered or lost.
                     let mut arrived = world.clone();
                     let said = if arrived.arrive(who, number) { Created::Yes } else { exists };
                     next.push(arrived.clone().tell_created(who, number, said));
                     next.push(arrived.tell_created(who, number, Created::Silence));
-                    // It may arrive later, and the store may say anything but yes.
+                    // The request may arrive later, and the response is anything but success.
                     let mut late = world;
                     late.late.insert((who, number));
                     next.push(late.clone().tell_created(who, number, exists));
@@ -146,7 +148,7 @@ impl World {
         next
     }
 
-    /// What the owner has acknowledged.
+    /// Returns the highest object number that the owner has acknowledged.
     fn acked(&self, mistake: Option<Mistake>) -> u64 {
         let there = self.owner.under_way.iter().filter(|(_, (_, is_there))| *is_there);
         match mistake {
@@ -156,11 +158,11 @@ impl World {
         .unwrap_or(self.owner.stored())
     }
 
-    /// Where the owner ends, as each heir has it.
+    /// Returns the object number at which each successor considers the log to end.
     fn seals(&self, mistake: Option<Mistake>) -> Vec<u64> {
         let seal = |heir: &Heir| match mistake {
             Some(Mistake::SealsFirst) => Some(heir.at),
-            // The list is as old as can be.
+            // The stalest possible listing is empty.
             Some(Mistake::TrustsLists) => Some(1),
             _ => heir.sealed(),
         };
@@ -179,7 +181,8 @@ impl World {
     }
 }
 
-/// Looks at all worlds that can be; the first that breaks the law, or how many there are.
+/// Explores all reachable states. Returns their count, or the first state that violates the
+/// invariant.
 fn explore(mistake: Option<Mistake>) -> Result<usize, Box<World>> {
     let mut open: Vec<World> = CASTS.map(World::begin).into();
     let mut seen: BTreeSet<World> = open.iter().cloned().collect();
@@ -199,7 +202,7 @@ fn explore(mistake: Option<Mistake>) -> Result<usize, Box<World>> {
 #[test]
 fn what_was_acknowledged_is_below_every_fence_in_every_order_of_answers() {
     match explore(None) {
-        Ok(worlds) => assert!(worlds > 1_000, "only {worlds} were looked at"),
+        Ok(worlds) => assert!(worlds > 1_000, "only {worlds} states were explored"),
         Err(world) => panic!("{world:#?}"),
     }
 }

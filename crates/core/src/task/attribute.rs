@@ -1,49 +1,51 @@
-//! The attributes by which a message is a task. Those up to [`CHECKPOINT`] are the official product's.
+//! Names of the message attributes for task queues. Those up to [`CHECKPOINT`] are defined by the
+//! upstream Danube project.
 //!
-//! Law: all of them begin with [`PREFIX`], so that a message without any is known by one comparison for each attribute.
+//! Invariant: every name begins with [`PREFIX`], so one prefix comparison rules out an unrelated
+//! attribute.
 
-/// What all of them begin with.
+/// The common prefix of all task attribute names.
 pub const PREFIX: &str = "x-danube-";
 
-/// Names a request; its reply has the same.
+/// The id that a request and its reply share.
 pub const CORRELATION_ID: &str = "x-danube-correlation-id";
-/// The topic to which the reply goes.
+/// The topic to which the reply to a request is published.
 pub const REPLY_TO: &str = "x-danube-reply-to";
-/// The task that submitted this one.
+/// The id of the parent task, which submitted this task.
 pub const PARENT: &str = "x-danube-parent-msg-id";
-/// The tree that it belongs to.
+/// The id of the root task, which identifies the task tree that this task belongs to.
 pub const ROOT: &str = "x-danube-root-msg-id";
-/// Until when the work makes sense, in Unix milliseconds. The broker does not act on it.
+/// The task's deadline in Unix milliseconds. It is informational: the broker does not enforce it.
 pub const DEADLINE: &str = "x-danube-deadline-ms";
-/// What it counts for in fairness and rates; 1 unless it says otherwise.
+/// The task's cost in fair scheduling and rate limits. Defaults to 1.
 pub const COST: &str = "x-danube-compute-cost-units";
-/// The last checkpoint of an earlier delivery. Set by the broker.
+/// The last checkpoint saved during an earlier delivery of the task. Set by the broker.
 pub const CHECKPOINT: &str = "x-danube-checkpoint-b64";
 
-/// What it was resumed with. Set by the broker.
+/// The value with which a parked task was resumed. Set by the broker.
 pub const ANSWER: &str = "x-danube-answer-b64";
-/// The schedule that published it. Set by the broker.
+/// The name of the schedule that published the message. Set by the broker.
 pub const SCHEDULE: &str = "x-danube-schedule";
-/// The nominal time of that firing, in Unix milliseconds. Set by the broker.
+/// The time for which a scheduled message was due, in Unix milliseconds. Set by the broker.
 pub const SCHEDULED_FOR: &str = "x-danube-scheduled-for-ms";
-/// In a reply: why the request failed.
+/// The error text in the reply to a failed request.
 pub const ERROR: &str = "x-danube-error";
 
-/// It is not delivered before this time, in Unix milliseconds.
+/// The earliest delivery time of the message, in Unix milliseconds.
 pub const DELIVER_AT: &str = "x-danube-deliver-at-ms";
-/// Its [`Priority`](super::Priority).
+/// The task's [`Priority`](super::Priority).
 pub const PRIORITY: &str = "x-danube-priority";
-/// Whose work it is, where that is not the routing key.
+/// The key, such as a tenant, by which tasks are scheduled fairly. Defaults to the routing key.
 pub const FAIRNESS_KEY: &str = "x-danube-fairness-key";
-/// The share of that key; others have 1.
+/// The scheduling weight of the task's fairness key. Defaults to 1.
 pub const WEIGHT: &str = "x-danube-fairness-weight";
-/// Most tasks of that key that run at a time.
+/// The maximum number of tasks with this fairness key that may be in flight at once.
 pub const CONCURRENCY: &str = "x-danube-concurrency";
-/// The [`Rate`](super::Rate) of that key.
+/// The [rate limit](super::KeyRate) of the task's fairness key.
 pub const RATE: &str = "x-danube-rate";
-/// Messages that have the same are the same job.
+/// The deduplication key. Messages with the same key are submissions of the same job.
 pub const DEDUP_KEY: &str = "x-danube-dedup-key";
-/// Which of them to [`Keep`](super::Keep).
+/// Which of several messages with the same deduplication key to [`Keep`](super::Keep).
 pub const DEDUP_KEEP: &str = "x-danube-dedup-keep";
-/// How long the first of them keeps out others, in milliseconds from its publish.
+/// How long after its publish time a message suppresses duplicates, in milliseconds.
 pub const DEDUP_WINDOW: &str = "x-danube-dedup-window-ms";

@@ -1,8 +1,8 @@
-//! What makes a message a task: what it asks of its queue by its [`attribute`]s, and what its topic has decided for all.
+//! Task options: those that a message sets through its [`attribute`]s, and those that its topic
+//! sets for all tasks.
 //!
-//! What this leaves to others: what follows from it ([`delivery`](crate::delivery)).
-//!
-//! Law: an attribute is read here and nowhere else, the same way where it is published and where it is delivered.
+//! Attributes are parsed only here, so publish-time validation and the
+//! [`delivery`](crate::delivery) engine interpret them identically.
 
 pub mod attribute;
 mod policy;
@@ -18,15 +18,17 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Longest checkpoint, and longest answer, in bytes.
+/// Maximum size of a task checkpoint or resume value, in bytes.
 pub const CHECKPOINT_LEN_MAX: usize = 64 << 10;
-/// Longest name of a tree that can be cancelled, and longest fairness key, in bytes.
+/// Maximum length of a fairness key, and of the root id of a cancellable task tree, in bytes.
 pub const KEY_LEN_MAX: usize = 512;
-/// A subscription whose name begins so, on a topic that keeps nothing, ends with its consumer and is in no catalog.
-/// Official clients make one for each request.
+/// Name prefix of temporary reply subscriptions. On a non-reliable topic, such a subscription is
+/// not recorded in the catalog and ends with its consumer. The upstream clients create one per
+/// request.
 pub const REPLY_SUBSCRIPTION: &str = "rr-sub-";
 
-/// The states of a task as people are told them, in the order in which they are listed; from `dead_lettered` on it has ended.
+/// The user-visible task states, in display order. `dead_lettered` and the states after it are
+/// final.
 pub const STATES: [&str; 11] = [
     "running",
     "parked",
@@ -41,17 +43,15 @@ pub const STATES: [&str; 11] = [
     "done",
 ];
 
-/// Whether a task in this one of [`STATES`] is finished.
+/// Returns whether `state`, one of [`STATES`], is a final task state.
 pub fn has_ended(state: &str) -> bool {
     STATES[6..].contains(&state)
 }
 
-/// Names a task for ever: `/default/jobs@17`.
+/// The permanent id of a task: its topic partition and offset, written as `/default/jobs@17`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskId {
-    /// The topic partition.
     pub topic: TopicName,
-    /// Where it is there.
     pub offset: Offset,
 }
 
@@ -72,26 +72,26 @@ impl fmt::Display for TaskId {
     }
 }
 
-/// How soon a task goes.
+/// The delivery priority of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Priority {
-    /// Before all others.
+    /// The highest priority.
     Urgent,
-    /// Before the usual ones.
+    /// Delivered before tasks of normal priority.
     High,
-    /// As one that says nothing.
+    /// The priority of a task that does not set one.
     #[default]
     Normal,
-    /// After all others.
+    /// The lowest priority.
     Bulk,
 }
 
 impl Priority {
-    /// All four, the soonest first.
+    /// All priorities, from highest to lowest.
     pub const ALL: [Priority; 4] =
         [Priority::Urgent, Priority::High, Priority::Normal, Priority::Bulk];
 
-    /// Its word.
+    /// Returns the priority's name, as used in message attributes.
     pub fn as_str(self) -> &'static str {
         ["urgent", "high", "normal", "bulk"][self as usize]
     }
@@ -102,20 +102,23 @@ impl Priority {
     }
 }
 
-/// Which of several submits of one job runs. Two of them never run at a time.
+/// Which task runs when several are submitted with the same deduplication key. Two such tasks never
+/// run at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Keep {
-    /// The first; others are dropped until it is finished and its window is over.
+    /// Keep the first task. Duplicates are dropped until it has finished and its deduplication
+    /// window has passed.
     #[default]
     First,
-    /// A new one takes the place of one that has not begun.
+    /// A new task replaces an earlier duplicate that has not started.
     Latest,
-    /// A new one is dropped if another has not begun; otherwise it runs after that.
+    /// A new task is dropped if a duplicate is waiting to start. Otherwise it runs after the
+    /// running one.
     OnceMore,
 }
 
 impl Keep {
-    /// Its word.
+    /// Returns the mode's name, as used in message attributes.
     pub fn as_str(self) -> &'static str {
         ["first", "latest", "once_more"][self as usize]
     }
@@ -127,12 +130,11 @@ impl Keep {
     }
 }
 
-/// A text of any length as the journal has it: its 128-bit FNV-1a hash.
+/// The 128-bit FNV-1a hash of a key, which the journal stores in place of the variable-length text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyHash(pub [u8; 16]);
 
 impl KeyHash {
-    /// That of `text`.
     pub fn of(text: &str) -> KeyHash {
         const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = (1 << 88) + 0x13b;
@@ -142,38 +144,40 @@ impl KeyHash {
     }
 }
 
-/// What a message asks of its queue.
+/// The scheduling and deduplication options parsed from a message's attributes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Task {
-    /// When its producer says that it published it; 0 where it does not.
+    /// The publish time reported by the producer, or 0 if it gave none.
     pub published: WallMs,
-    /// Its tree.
+    /// The root id of the task tree that the message belongs to.
     pub root: Option<Arc<str>>,
-    /// Whether that was cancelled.
+    /// Whether the message's task tree has been cancelled.
     pub is_cancelled: bool,
-    /// Not before then.
+    /// The earliest time at which the message may be delivered.
     pub deliver_at: Option<WallMs>,
-    /// How soon.
     pub priority: Priority,
-    /// What it counts for; 0 counts as 1.
+    /// The task's cost in fair scheduling and rate limits; 0 is treated as 1.
     pub cost: u32,
-    /// What it says of its fairness key.
+    /// The limits that the message requests for its fairness key.
     pub limits: KeyLimits,
-    /// Which job it is.
+    /// Hash of the message's deduplication key.
     pub dedup_key: Option<KeyHash>,
-    /// Which submit of that runs.
+    /// Which task to keep among duplicates. `None` uses the topic's default.
     pub keep: Option<Keep>,
-    /// How long it keeps out others, in milliseconds.
+    /// How long the message suppresses duplicates, in milliseconds.
     pub dedup_window_ms: Option<u64>,
-    /// Whether it has a queue attribute: one that may have it go out of the order of the log.
+    /// Whether the message has a scheduling attribute, which may cause it to be delivered out of
+    /// log order.
     pub reorders: bool,
 }
 
 impl Task {
-    /// Takes in an attribute, if it is one of a task. Official ones are free text, and never refused.
+    /// Applies one message attribute, and ignores those that do not concern tasks. Attributes
+    /// defined by the upstream Danube project are free text and are never rejected.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with what it may be; then nothing has changed.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid) with the accepted values, and leaves `self`
+    /// unchanged.
     pub fn read(&mut self, name: &str, value: &str) -> Result<(), Fault> {
         let is_ours = self.read_own(name, value);
         self.reorders |= is_ours
@@ -193,7 +197,7 @@ impl Task {
             attribute::PRIORITY => self.priority = Priority::parse(value)?,
             attribute::FAIRNESS_KEY if value.len() > KEY_LEN_MAX => {
                 return Err(Fault::invalid(format!(
-                    "it has {} bytes; at most {KEY_LEN_MAX} are allowed",
+                    "the value has {} bytes; at most {KEY_LEN_MAX} are allowed",
                     value.len()
                 )));
             }
@@ -202,7 +206,7 @@ impl Task {
             attribute::CONCURRENCY => self.limits.concurrency = Some(count(value)?),
             attribute::RATE => self.limits.rate = Some(value.parse()?),
             attribute::DEDUP_KEY if value.is_empty() => {
-                return Err(Fault::invalid("it is empty; leave it out"));
+                return Err(Fault::invalid("the value is empty; omit the attribute instead"));
             }
             attribute::DEDUP_KEY => self.dedup_key = Some(KeyHash::of(value)),
             attribute::DEDUP_KEEP => self.keep = Some(Keep::parse(value)?),
@@ -217,7 +221,7 @@ fn count(text: &str) -> Result<u32, Fault> {
     text.parse()
         .ok()
         .filter(|count| *count > 0)
-        .ok_or_else(|| is_not(text, "a whole number from 1 on"))
+        .ok_or_else(|| is_not(text, "a positive whole number"))
 }
 
 fn is_not(text: &str, what: &str) -> Fault {

@@ -1,6 +1,7 @@
-//! What a topic has decided for all its tasks.
+//! The queue settings that a topic applies to all its tasks.
 //!
-//! Law: for the limits of a key the topic's word counts before a message's, so that no producer can lift them.
+//! Invariant: the topic's limits for a fairness key override those in a message, so a producer
+//! cannot raise them.
 
 use super::{Keep, count, is_not};
 use crate::fault::Fault;
@@ -8,37 +9,42 @@ use crate::quantity::duration_ms;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// The settings of a queue: name, what holds where it is not set, and what it is.
+/// The name, default value and help text of each queue setting.
 pub const QUEUE_SETTINGS: [(&str, &str, &str); 10] = [
     ("priorities", "strict", "strict, or weighted: each level gets twice the turns of the next"),
     (
         "weights",
         "1 each",
-        "Shares of fairness keys, such as gold=3,silver=2; * stands for all others",
+        "Scheduling weights of fairness keys, such as gold=3,silver=2; * stands for all others",
     ),
-    ("concurrency_per_key", "no limit", "Most tasks of one key that run at a time"),
-    ("rate_per_key", "no limit", "Cost units of one key that may start, such as 10/s or 500/2m"),
+    ("concurrency_per_key", "no limit", "Maximum number of running tasks per key"),
+    ("rate_per_key", "no limit", "Rate limit per key in cost units, such as 10/s or 500/2m"),
     (
         "keep_finished",
         "1h where there are trees",
-        "How long finished tasks stay, so that their trees show them",
+        "How long finished tasks are retained, so that they appear in their task trees",
     ),
-    ("dedup_keep", "first", "first, latest or once_more, for messages that do not say it"),
-    ("dedup_window", "10m", "How long the first submit of a job keeps out others"),
-    ("overdue_per_second", "1000", "Pace of what came due while the topic was not served"),
-    ("lease_max", "10m", "Longest extension of one call"),
-    ("lease_total_max", "12h", "Longest time that one delivery may be held"),
+    ("dedup_keep", "first", "first, latest or once_more, for messages that do not specify it"),
+    ("dedup_window", "10m", "How long the first submission of a job suppresses duplicates"),
+    (
+        "overdue_per_second",
+        "1000",
+        "Release rate of delayed tasks that became due while the topic was not loaded",
+    ),
+    ("lease_max", "10m", "Maximum lease extension per request"),
+    ("lease_total_max", "12h", "Maximum total lease time of one delivery"),
 ];
 
-/// Keys that a topic may give a weight.
+/// Maximum number of fairness keys for which a topic can configure a weight.
 const WEIGHTS_MAX: usize = 256;
 
-/// So many cost units in a period, and as many at once: a token bucket.
+/// A rate limit of `count` cost units per period, applied as a token bucket with a burst of
+/// `count`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// From 1 on.
+    /// Cost units allowed per period; at least 1.
     pub count: u32,
-    /// From 1 on.
+    /// Length of the period in milliseconds; at least 1.
     pub period_ms: u64,
 }
 
@@ -57,19 +63,19 @@ impl FromStr for Rate {
     }
 }
 
-/// What holds for one fairness key.
+/// The scheduling weight and limits of one fairness key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyLimits {
-    /// Its share; 1 unless it is said.
+    /// The key's share of deliveries relative to other keys. Defaults to 1.
     pub weight: Option<u32>,
-    /// Most of its tasks that run at a time.
+    /// Maximum number of the key's tasks in flight at once.
     pub concurrency: Option<u32>,
-    /// How fast they may start.
+    /// Maximum rate at which the key's tasks are delivered.
     pub rate: Option<Rate>,
 }
 
 impl KeyLimits {
-    /// These, and `others` where these say nothing.
+    /// Returns these limits, with unset fields taken from `others`.
     #[must_use]
     pub fn or(self, others: KeyLimits) -> KeyLimits {
         KeyLimits {
@@ -80,38 +86,38 @@ impl KeyLimits {
     }
 }
 
-/// How the four levels share the workers.
+/// How deliveries are divided among the four priority levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priorities {
-    /// Nothing goes while something sooner could.
+    /// A task is delivered only if no task of higher priority can be.
     Strict,
-    /// As 8 : 4 : 2 : 1. A level ages while it is passed over, so none starves.
+    /// The levels share deliveries in the ratio 8:4:2:1, so that none starves.
     Weighted,
 }
 
-/// [`QUEUE_SETTINGS`], understood.
+/// The parsed form of a topic's [`QUEUE_SETTINGS`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueuePolicy {
-    /// Strict unless it is said.
+    /// How priority levels share deliveries. `None` means strict priority.
     pub priorities: Option<Priorities>,
-    /// For every key.
+    /// The limits that apply to every fairness key.
     pub per_key: KeyLimits,
-    /// For some keys.
+    /// Scheduling weights of individual fairness keys, which override the one in `per_key`.
     pub weights: BTreeMap<String, u32>,
-    /// How long finished tasks stay, in milliseconds from their publish.
+    /// How long finished tasks are retained, in milliseconds from their publish time.
     pub keep_finished_ms: Option<u64>,
-    /// For messages that do not say it.
+    /// The deduplication mode for messages that do not specify one.
     pub dedup_keep: Keep,
-    /// The same, in milliseconds.
+    /// The deduplication window for messages that do not specify one, in milliseconds.
     pub dedup_window_ms: u64,
-    /// Pace of what came due while nobody served the topic.
+    /// Rate at which delayed tasks are released if they became due while the topic was not loaded.
     pub overdue_per_second: u32,
-    /// Longest extension of one call, in milliseconds.
+    /// Maximum lease extension per request, in milliseconds.
     pub lease_ms_max: u64,
-    /// Longest time that one delivery may be held with extensions, in milliseconds; the failure policy's
-    /// `ack_timeout_ms` if that is longer.
+    /// Maximum total lease time of one delivery, including extensions, in milliseconds. The failure
+    /// policy's `ack_timeout_ms` applies instead if it is longer.
     pub lease_total_ms_max: u64,
-    /// Whether either of the two was set.
+    /// Whether `lease_max` or `lease_total_max` was set explicitly.
     pub uses_leases: bool,
 }
 
@@ -133,10 +139,10 @@ impl Default for QueuePolicy {
 }
 
 impl QueuePolicy {
-    /// Of settings as people write them.
+    /// Parses queue settings from their names and textual values.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), naming the first that is wrong.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), naming the first invalid setting.
     pub fn parse(settings: &BTreeMap<String, String>) -> Result<QueuePolicy, Fault> {
         let mut policy = QueuePolicy::default();
         for (name, value) in settings {
@@ -152,10 +158,10 @@ impl QueuePolicy {
         Ok(policy)
     }
 
-    /// Takes in one setting.
+    /// Parses and applies one queue setting.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with what it may be.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid) with the accepted values.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), Fault> {
         match (name, value) {
             ("priorities", "strict") => self.priorities = Some(Priorities::Strict),
@@ -177,20 +183,23 @@ impl QueuePolicy {
             }
             _ => {
                 let known = QUEUE_SETTINGS.map(|(name, ..)| name).join(", ");
-                return Err(Fault::invalid(format!("there is no such setting; known are {known}")));
+                return Err(Fault::invalid(format!(
+                    "there is no such setting; expected one of {known}"
+                )));
             }
         }
         Ok(())
     }
 
-    /// Whether it has messages go out of the order of the log, whatever their attributes are.
+    /// Returns whether this policy can deliver messages out of log order even if they have no
+    /// scheduling attributes.
     pub fn reorders(&self) -> bool {
         self.priorities.is_some()
             || self.per_key != KeyLimits::default()
             || !self.weights.is_empty()
     }
 
-    /// What it says of `key`.
+    /// Returns the limits that this policy sets for the fairness key `key`.
     pub fn limits(&self, key: &str) -> KeyLimits {
         KeyLimits { weight: self.weights.get(key).copied(), ..KeyLimits::default() }
             .or(self.per_key)
@@ -207,7 +216,8 @@ fn span(text: &str) -> Result<u64, Fault> {
 fn weights(text: &str) -> Result<BTreeMap<String, u32>, Fault> {
     if text.split(',').count() > WEIGHTS_MAX || text.len() > 64 * WEIGHTS_MAX {
         return Err(Fault::invalid(format!(
-            "it is too long; name {WEIGHTS_MAX} keys at most, and let messages say the weights of others"
+            "the list is too long; name at most {WEIGHTS_MAX} keys, and set other weights in \
+             message attributes"
         )));
     }
     let one = |pair: &str| {

@@ -1,4 +1,4 @@
-//! Attributes and settings, as people write them.
+//! Tests of parsing task attributes and queue settings.
 
 use super::*;
 use expect_test::expect;
@@ -23,7 +23,7 @@ fn a_wrong_attribute_is_refused_with_what_it_may_be() {
         attribute `x-danube-dedup-key`: it is empty; leave it out
         attribute `x-danube-dedup-keep`: `all` is not first, latest or once_more"#]]
     .assert_eq(&told.join("\n"));
-    task.read(attribute::COST, "a lot").expect("official attributes are free text");
+    task.read(attribute::COST, "a lot").expect("upstream attributes are free text");
     assert_eq!(task, Task::default());
 }
 
@@ -45,7 +45,8 @@ fn rates_and_weights_are_read() {
     assert_eq!(["gold", "tin"].map(|key| policy.limits(key).weight), [Some(6), Some(2)]);
 }
 
-/// Journals have these hashes. The vector is from draft-eastlake-fnv.
+/// Key hashes are stored in journals and must not change. The test vector is from
+/// draft-eastlake-fnv.
 #[test]
 fn the_hash_of_a_key_is_fnv1a() {
     assert_eq!(KeyHash::of("a").0, 0xd228_cb69_6f1a_8caf_7891_2b70_4e4a_8964_u128.to_le_bytes());

@@ -1,4 +1,5 @@
-//! Clients that read ahead of their application: nobody is blamed for a message that nobody saw.
+//! Tests of prefetching clients: a message that the application has not seen never uses up an
+//! attempt.
 
 use crate::delivery::{Config, Effect, Event, Item, Progress, Subscription};
 use crate::ids::{ConsumerId, Offset, Tick};
@@ -10,13 +11,13 @@ const A: ConsumerId = ConsumerId(1);
 const B: ConsumerId = ConsumerId(2);
 const TIMEOUT_MS: u64 = 2_000;
 
-/// A subscription whose connections take everything at once.
+/// A test driver whose connections drain their send queues immediately.
 struct Desk {
     engine: Subscription,
     now: Tick,
-    /// Deliveries not looked at yet.
+    /// Deliveries that the test has not inspected yet.
     delivered: Vec<(ConsumerId, u64, u32)>,
-    /// Whose queues hold a delivery that the connection has not taken.
+    /// The consumer of each delivery that has not been drained yet.
     queued: VecDeque<ConsumerId>,
     dead: Vec<u64>,
 }
@@ -48,7 +49,7 @@ impl Desk {
         self.step(Event::ReadsAhead { consumer });
     }
 
-    /// One event, and then the connections take what they are given.
+    /// Sends one event to the engine, then drains all send queues.
     fn step(&mut self, event: Event) {
         self.tell(event);
         while let Some(consumer) = self.queued.pop_front() {
@@ -89,7 +90,7 @@ impl Desk {
         self.step(Event::Acked { offset: Offset(offset), attempt: None });
     }
 
-    /// Lets time pass, with every deadline in between.
+    /// Advances the clock by `ms` and fires every deadline on the way.
     fn pass(&mut self, ms: u64) {
         let end = self.now.after_ms(ms);
         while let Some(deadline) = self.engine.next_deadline().filter(|at| *at <= end) {
@@ -104,7 +105,7 @@ impl Desk {
     }
 }
 
-/// Case U06: fifty messages, half a second each, a timeout of two seconds.
+/// Fifty messages take half a second each, with an ack timeout of two seconds.
 #[test]
 fn waiting_in_the_clients_buffer_is_no_failure() {
     let mut desk = Desk::open(SubscriptionType::Exclusive, 50, &[A]);
@@ -124,7 +125,7 @@ fn what_the_application_has_runs_out_of_time() {
     desk.pass(TIMEOUT_MS + 100);
     assert_eq!(desk.take(), [(A, 0, 2)], "the first one only: it is what the application has");
     desk.ack(2);
-    // It spoke of the third, so it has the second as well.
+    // The ack of the third message shows that the application has received the second.
     desk.pass(TIMEOUT_MS + 100);
     let again: Vec<u64> = desk.take().iter().map(|(_, offset, _)| *offset).collect();
     assert!(again.contains(&1), "{again:?}");
@@ -134,7 +135,7 @@ fn what_the_application_has_runs_out_of_time() {
 fn only_what_the_application_can_have_seen_is_blamed_for_its_death() {
     let mut desk = Desk::open(SubscriptionType::Exclusive, 4, &[A]);
     desk.take();
-    // The application dies on the first message, again and again (case U03 b).
+    // The application crashes repeatedly on the first message.
     for _ in 0..2 {
         desk.step(Event::Closed { consumer: A, clean: false });
         desk.connect(A);
@@ -160,7 +161,8 @@ fn what_a_stuck_client_holds_goes_to_others() {
         }
     }
     desk.pass(TIMEOUT_MS);
-    // A let the first of its three run out; the other two are offered to both, unblamed.
+    // The first of A's three messages timed out. The other two are offered to both consumers,
+    // without counting an attempt.
     let again = desk.take();
     let to_b = again.iter().filter(|(consumer, ..)| *consumer == B).count();
     assert!(to_b >= 1, "{again:?}");

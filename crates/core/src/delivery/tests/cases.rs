@@ -1,9 +1,9 @@
-//! The users' cases: scripts drawn from what people reported of other brokers.
+//! Scripted scenarios for common failure modes of message delivery.
 
 use super::script::check;
 use expect_test::expect;
 
-/// U01: the late ack settles the message; the second owner's ack is harmless and its nack too.
+/// A late ack finishes the message, and the second consumer's ack or nack then has no effect.
 #[test]
 fn u01_a_late_ack_settles_the_message_wherever_it_is() {
     for end in ["ack 0", "nack 0"] {
@@ -48,7 +48,7 @@ fn u01_a_late_ack_settles_the_message_wherever_it_is() {
     }
 }
 
-/// U02: a dead consumer's messages are with another at once, in order.
+/// A crashed consumer's messages are redelivered to another consumer immediately and in order.
 #[test]
 fn u02_a_consumer_that_dies_gives_its_messages_back_at_once() {
     for (end, expected) in [
@@ -78,7 +78,7 @@ fn u02_a_consumer_that_dies_gives_its_messages_back_at_once() {
     }
 }
 
-/// U03 a: the attempt number survives a restart.
+/// The attempt count survives a restart.
 #[test]
 fn u03_attempts_survive_a_restart() {
     check(
@@ -118,7 +118,8 @@ fn u03_attempts_survive_a_restart() {
     );
 }
 
-/// U03 b: a worker that dies right after each receive wears the message out; others flow.
+/// A worker that crashes after each delivery exhausts the message's attempts, and later messages
+/// are then delivered.
 #[test]
 fn u03_silent_deaths_count() {
     check(
@@ -143,7 +144,8 @@ fn u03_silent_deaths_count() {
     );
 }
 
-/// U04: three deliveries each, one dead-letter copy each, and nothing after a restart.
+/// Each message gets three deliveries and one dead-letter copy, and none is repeated after a
+/// restart.
 #[test]
 fn u04_exact_number_of_deliveries() {
     check(
@@ -188,7 +190,7 @@ fn u04_without_redeliveries_the_first_failure_is_final() {
     );
 }
 
-/// U05: gaps of 1, 2, 4, 8, 16, 32, 60, 60 seconds, for nacks as for timeouts.
+/// Redelivery delays are 1, 2, 4, 8, 16, 32, 60 and 60 seconds.
 #[test]
 fn u05_exact_delays_after_nacks() {
     check(
@@ -242,7 +244,7 @@ fn u05_exact_delays_after_timeouts() {
     );
 }
 
-/// U06: fifty messages wait in a queue that is drained slowly; no attempt is burnt.
+/// Messages that wait in a slowly drained send queue use up no attempts.
 #[test]
 fn u06_waiting_in_an_undrained_queue_burns_nothing() {
     check(
@@ -279,8 +281,8 @@ fn u06_waiting_in_an_undrained_queue_burns_nothing() {
     );
 }
 
-/// U09: the holder dies with two of its key; the new owner gets them first, in order. k2 belongs
-/// to a, k0 to b (see the pinned owners of the ring).
+/// When a key's consumer crashes, the new owner first receives the unacknowledged messages, in
+/// order. The hash ring assigns k2 to a and k0 to b.
 #[test]
 fn u09_the_next_owner_of_a_key_starts_with_what_the_dead_one_held() {
     check(
@@ -319,7 +321,7 @@ fn u09_the_next_owner_of_a_key_starts_with_what_the_dead_one_held() {
     );
 }
 
-/// U10: a nack holds its key and only that; so does a block, until a seek or another policy.
+/// In `KeyShared`, a nacked message holds up only its own key.
 #[test]
 fn u10_a_nack_holds_its_key_only() {
     check(
@@ -456,8 +458,8 @@ fn u10_a_block_holds_its_key_only() {
     }
 }
 
-/// U11: one active consumer; the standby starts where the dead one stopped; the returned one does
-/// not take over; after a seek each message is with one consumer.
+/// `Failover` has one active consumer. The standby continues where the crashed one stopped, a
+/// returning consumer does not take over, and a seek delivers each message to one consumer only.
 #[test]
 fn u11_failover_has_one_active_consumer() {
     check(
@@ -489,7 +491,8 @@ fn u11_failover_has_one_active_consumer() {
     );
 }
 
-/// U12: a seek voids what is in flight, queued and timed; room comes back as it is drained.
+/// A seek cancels in-flight deliveries, queued entries and timers. Queue capacity returns as the
+/// entries are drained.
 #[test]
 fn u12_a_seek_voids_everything_under_way() {
     check(
@@ -523,7 +526,8 @@ fn u12_a_seek_voids_everything_under_way() {
     );
 }
 
-/// What is purged is finished wherever it is: waiting, queued, out, or blocked. The rest goes on as it was.
+/// A purge finishes earlier messages whether they are ready, queued, in flight or blocked, and
+/// leaves later ones unchanged.
 #[test]
 fn a_purge_takes_what_is_below_it_and_leaves_the_rest() {
     check(
@@ -555,7 +559,7 @@ fn a_purge_takes_what_is_below_it_and_leaves_the_rest() {
     );
 }
 
-/// U15: all acked except one, then a restart: that one comes again and nothing else.
+/// If all messages but one are acked before a restart, only that one is redelivered.
 #[test]
 fn u15_an_ack_hole_survives_a_restart_alone() {
     check(
@@ -583,7 +587,8 @@ fn u15_an_ack_hole_survives_a_restart_alone() {
     );
 }
 
-/// A block survives a restart, and an ack releases it before it is even read again.
+/// A blocked message stays blocked after a restart, and an ack releases it even before it is read
+/// again.
 #[test]
 fn a_block_survives_a_restart() {
     check(
@@ -615,7 +620,7 @@ fn a_block_survives_a_restart() {
     );
 }
 
-/// Found by a random history: a policy that changed before the blocking message was read again.
+/// A policy change must apply to a blocked message that has not been read since the restart.
 #[test]
 fn a_policy_change_after_a_restart_releases_what_is_not_read_yet() {
     check(
@@ -639,7 +644,7 @@ fn a_policy_change_after_a_restart_releases_what_is_not_read_yet() {
     );
 }
 
-/// Found by a random history: a window full of dead letters under way was called a missing consumer.
+/// A window filled by pending dead-letter copies must not be reported as a missing consumer.
 #[test]
 fn a_window_full_of_dead_letters_says_so() {
     check(

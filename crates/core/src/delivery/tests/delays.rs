@@ -1,5 +1,5 @@
-//! Delayed messages hold up nobody but their own key; and offsets that no message has hold up
-//! nobody either.
+//! Tests that messages waiting for redelivery hold up only their own key, and that gaps in the log
+//! hold up nothing.
 
 use super::script::check;
 use expect_test::expect;
@@ -108,7 +108,7 @@ fn a_delayed_message_holds_its_key_and_no_other() {
     );
 }
 
-/// What is late anyway keeps nobody waiting for the disk; its own order is that of the log.
+/// Other messages do not wait for the refetch of evicted redeliveries, which keep their log order.
 #[test]
 fn others_go_while_delayed_messages_are_read_again() {
     check(
@@ -192,8 +192,8 @@ fn delays_go_on_after_a_restart_and_hold_up_nobody_then() {
     );
 }
 
-/// A power loss took promised offsets: they are no backlog, before and after a seek, and what is
-/// recorded of them is recorded with the message behind them.
+/// Offsets lost in a power failure are not backlog, before or after a seek. They are journaled as
+/// finished together with the next message.
 #[test]
 fn offsets_that_were_promised_and_never_written_are_no_backlog() {
     check(

@@ -1,4 +1,4 @@
-//! Bodies: what is not needed soon is evicted, and read again when its turn comes.
+//! Tests of evicting message bodies and reading them again.
 
 use super::super::*;
 use super::script::{check, config};
@@ -6,8 +6,8 @@ use expect_test::expect;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// U10, second run, with many behind the blocked key: other keys pass by, and once the block is
-/// lifted what was evicted comes in order.
+/// Other keys keep flowing while thousands of messages wait behind a blocked key. Once it is
+/// unblocked, the evicted messages are delivered in order.
 #[test]
 fn u10_thousands_behind_a_blocked_key_do_not_stop_the_others() {
     let setup = "keyshared 0,30000,1000,60000,block lookahead=65536 bytes=10000";
@@ -21,7 +21,7 @@ fn u10_thousands_behind_a_blocked_key_do_not_stop_the_others() {
     let others = driver.delivered.split_off(1);
     assert_eq!(others, (behind + 1..total).collect::<Vec<_>>());
     assert!(matches!(driver.engine.why(Tick(0)), Why::KeyBlocked { offset: Offset(0), .. }));
-    // The budget is a hundred bodies, and one fetch is on top of it until it is looked at.
+    // The budget is 100 bodies, which one fetch may exceed until eviction runs.
     assert!(driver.bodies_max <= 1_024 + 100, "{} bodies were held", driver.bodies_max);
     driver.delivered.clear();
     driver.step(Event::Acked { offset: Offset(0), attempt: None });
@@ -30,7 +30,7 @@ fn u10_thousands_behind_a_blocked_key_do_not_stop_the_others() {
     assert!(driver.bodies.is_empty());
 }
 
-/// A consumer that acks everything but the first message.
+/// A test driver whose consumer acks every message except the first.
 struct Driver<K> {
     engine: Subscription,
     total: u64,

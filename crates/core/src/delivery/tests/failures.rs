@@ -1,4 +1,4 @@
-//! Failures: nack, timeout, loss of a consumer, poison, dead letters.
+//! Tests of failed deliveries: nacks, timeouts, consumer crashes, poison messages and dead letters.
 
 use super::script::check;
 use expect_test::expect;

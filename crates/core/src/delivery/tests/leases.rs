@@ -1,9 +1,10 @@
-//! Leases and claims: who says which delivery it speaks of is heard exactly while it holds it.
+//! Tests of leases: an ack, nack or extension that names a delivery attempt is accepted only while
+//! that attempt is current.
 
 use super::script::check;
 use expect_test::expect;
 
-/// U25, first run: lost is lost. The extension counts from the moment of the call.
+/// An extension counts from the time of the request, and an expired lease cannot be revived.
 #[test]
 fn u25_a_lease_that_was_lost_stays_lost() {
     check(
@@ -45,7 +46,7 @@ fn u25_a_lease_that_was_lost_stays_lost() {
     );
 }
 
-/// U25, second run: extensions end at the bound of their sum, and each has its own.
+/// Each lease extension is capped, and so is the total lease time.
 #[test]
 fn u25_extensions_are_bounded_one_by_one_and_in_total() {
     check(
@@ -85,7 +86,7 @@ fn u25_extensions_are_bounded_one_by_one_and_in_total() {
     );
 }
 
-/// The clock decides when a lease is over, not which event comes first.
+/// A lease expires by the clock, even if the extension is handled before the deadline event.
 #[test]
 fn an_extension_that_comes_with_the_timer_is_too_late() {
     check(
@@ -105,8 +106,8 @@ fn an_extension_that_comes_with_the_timer_is_too_late() {
     );
 }
 
-/// An extension of nothing gives the message back, and the delivery does not count; whoever had
-/// it then is not heard for the next one, though that has the same number.
+/// Extending by 0 releases the message without counting the attempt. The previous consumer cannot
+/// ack the next delivery, although it has the same attempt number.
 #[test]
 fn a_release_burns_no_attempt() {
     check(
@@ -128,7 +129,7 @@ fn a_release_burns_no_attempt() {
     );
 }
 
-/// After a seek the numbers start anew, and the claims of before are void.
+/// A seek resets the attempt numbers and invalidates earlier attempt ids.
 #[test]
 fn claims_of_before_a_seek_are_void() {
     check(
@@ -156,7 +157,7 @@ fn claims_of_before_a_seek_are_void() {
     );
 }
 
-/// The client may be faster than the news that the connection took the message.
+/// A client's response may arrive before the `Drained` event for its delivery.
 #[test]
 fn a_claim_may_come_before_the_drain() {
     check(
@@ -186,7 +187,8 @@ fn a_claim_may_come_before_the_drain() {
     );
 }
 
-/// The compatible wire cannot claim; it may still ask for more time, while the message is out.
+/// The compatible API cannot name an attempt, but can still extend the lease of an in-flight
+/// message.
 #[test]
 fn without_a_claim_whatever_is_out_is_extended() {
     check(

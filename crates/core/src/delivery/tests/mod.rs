@@ -1,4 +1,5 @@
-//! Tests of the whole engine: scripts with their traces, and random histories against a model.
+//! Tests of the whole delivery engine: scripted scenarios with expected traces, and random
+//! histories checked against a model.
 
 mod ahead;
 mod cases;

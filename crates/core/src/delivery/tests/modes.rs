@@ -1,4 +1,4 @@
-//! Who receives what: one script per rule of a subscription type.
+//! Tests of how each subscription type distributes messages among consumers.
 
 use super::script::check;
 use expect_test::expect;

@@ -1,7 +1,7 @@
-//! Random histories against a model: a driver with a log, streams, a journal and crashes, which
-//! checks every effect against what it knows itself.
+//! Model-based tests. A simulated driver with a log, streams, a journal and crashes runs random
+//! histories and checks every effect against its own state.
 //!
-//! The model is naive on purpose: sets and maps of offsets, no gate, no lists, no tickets.
+//! The model is deliberately naive: it uses only sets and maps of offsets.
 
 use super::super::*;
 use super::script::config;
@@ -19,7 +19,7 @@ const POLICIES: [&str; 5] = [
     "2,3000,200,300,dlq",
 ];
 
-/// Where a delivered, unsettled message is, as the driver sees it.
+/// The state of a dispatched, unfinished message in the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Out {
     Queued(ConsumerId),
@@ -29,10 +29,11 @@ enum Out {
 #[derive(Debug, Default)]
 struct ModelStream {
     size: usize,
-    /// Offset, and whether the delivery is still meant (not settled, not voided).
+    /// The send queue: each offset, and whether its entry is still valid (not settled or
+    /// cancelled).
     queue: VecDeque<(Offset, bool)>,
-    /// What a client that reads ahead has taken and its application may not have seen; `None` for
-    /// one that does not read ahead.
+    /// Messages in a prefetching client's buffer that its application may not have seen. `None` if
+    /// the client does not prefetch.
     ahead: Option<VecDeque<Offset>>,
 }
 
@@ -44,23 +45,25 @@ struct World {
     progress: Progress,
     /// Finished offsets since the last seek, and everything below its target.
     finished: BTreeSet<u64>,
-    /// Deliveries that count.
+    /// The number of delivery attempts counted for each message.
     attempts: BTreeMap<Offset, u32>,
-    /// Somebody may have it: given out since the last seek, or held when the broker died.
+    /// Messages that a consumer may have: dispatched since the last seek, or possibly in flight at
+    /// the last crash.
     known: BTreeSet<Offset>,
-    /// Given out since the last seek or restart, or failed before.
+    /// Messages dispatched since the last seek or restart, or with a recorded failure from before
+    /// it.
     given: BTreeSet<Offset>,
-    /// Highest first delivery since the last seek or restart.
+    /// The highest offset delivered for the first time since the last seek or restart.
     newest: Option<Offset>,
     out: BTreeMap<Offset, Out>,
     streams: BTreeMap<ConsumerId, ModelStream>,
     bodies: BTreeSet<Offset>,
     evicted: BTreeSet<Offset>,
     fetch: Option<(Offset, u32)>,
-    /// Reads of evicted messages.
+    /// Outstanding reads of evicted messages.
     reads: Vec<(Offset, u32)>,
     copies: BTreeSet<Offset>,
-    /// May be finished in this step, and why not otherwise.
+    /// Offsets that the engine is allowed to finish in the current step.
     excused: BTreeSet<u64>,
 }
 
@@ -100,7 +103,7 @@ impl World {
         self.attempts.get(&offset).copied().unwrap_or(0)
     }
 
-    /// One random operation.
+    /// Performs the operation that three random bytes select.
     fn operate(&mut self, (what, x, y): (u8, u8, u8)) {
         let consumer = ConsumerId(u64::from(x % 4) + 1);
         let near = Offset((self.progress.cursor().0 + u64::from(y % 12)).saturating_sub(1));
@@ -143,7 +146,7 @@ impl World {
                 self.step(Event::FetchFailed);
             }
             173..=175 => {
-                // An answer to nothing, over whatever is there.
+                // Send a fetch result that was not requested.
                 let items = self.items(near.0, self.tail().0);
                 if self.fetch.is_none() {
                     self.bodies.extend(items.iter().map(|item| item.offset));
@@ -189,14 +192,15 @@ impl World {
         self.step(Event::Drained { consumer, count });
     }
 
-    /// The delivery counts, and its time runs.
+    /// Counts a delivery attempt and starts its ack timeout.
     fn begin(&mut self, consumer: ConsumerId, offset: Offset) {
         let ack_timeout_ms = self.subscription.config().policy.ack_timeout_ms;
         self.out.insert(offset, Out::InFlight(consumer, self.now.after_ms(ack_timeout_ms)));
         *self.attempts.entry(offset).or_default() += 1;
     }
 
-    /// An application that has nothing, apart from what is being taken `away`, has the next.
+    /// Starts the next prefetched message of a consumer that has nothing in flight other than
+    /// `leaving`.
     fn hand_over(&mut self, consumer: ConsumerId, away: Option<Offset>) {
         let has = |(offset, out): (&Offset, &Out)| {
             matches!(out, Out::InFlight(c, _) if *c == consumer) && Some(*offset) != away
@@ -210,7 +214,8 @@ impl World {
         }
     }
 
-    /// The application speaks of a message that it may not have had: it has had all before that.
+    /// Models a response to a message whose attempt has not started: all messages prefetched before
+    /// it have been seen.
     fn speak(&mut self, offset: Offset) {
         let Some(Out::Queued(consumer)) = self.out.get(&offset).copied() else { return };
         let ahead = self.streams.get_mut(&consumer).and_then(|stream| stream.ahead.as_mut());
@@ -223,7 +228,7 @@ impl World {
         seen.into_iter().for_each(|earlier| self.begin(consumer, earlier));
     }
 
-    /// A message leaves the hands of its application.
+    /// Ends the in-flight delivery of a message in the model.
     fn leave(&mut self, offset: Offset) {
         if let Some(Out::InFlight(consumer, _)) = self.out.get(&offset).copied() {
             self.hand_over(consumer, Some(offset));
@@ -231,7 +236,7 @@ impl World {
         }
     }
 
-    /// What the end of a stream does to the model: all it held is given back.
+    /// Removes a consumer's stream from the model and takes back all its messages.
     fn end_stream(&mut self, consumer: ConsumerId, clean: bool) {
         self.streams.remove(&consumer);
         let held =
@@ -254,14 +259,15 @@ impl World {
         self.step(Event::Closed { consumer, clean });
     }
 
-    /// A drop policy may finish an exhausted message.
+    /// Allows the engine to finish a message that has exhausted its redeliveries, as the `drop`
+    /// policy does.
     fn excuse_exhausted(&mut self, offset: Offset) {
         if self.subscription.config().policy.is_exhausted(self.made(offset)) {
             self.excused.insert(offset.0);
         }
     }
 
-    /// Acks that come together.
+    /// Sends several acks in one step and checks that none is lost.
     fn ack(&mut self, offsets: &[Offset]) {
         let counted: Vec<Offset> =
             offsets.iter().copied().filter(|it| self.hear_ack(*it)).collect();
@@ -271,7 +277,7 @@ impl World {
         }
     }
 
-    /// Whether an ack counts; if so, the message may be finished now.
+    /// Applies an ack to the model and returns whether the engine must accept it.
     fn hear_ack(&mut self, offset: Offset) -> bool {
         let counts = self.known.contains(&offset) && !self.finished.contains(&offset.0);
         if counts {
@@ -337,7 +343,7 @@ impl World {
         self.step(Event::Fetched { items, next: Offset(end) });
     }
 
-    /// The answer to a read of evicted messages; some fail.
+    /// Completes an outstanding read of evicted messages, successfully if `works` is set.
     fn answer_read(&mut self, place: usize, works: bool) {
         if self.reads.is_empty() {
             return;
@@ -390,7 +396,7 @@ impl World {
         self.evicted.clear();
     }
 
-    /// A crash that loses the last `lost` records; a journal loses only its end.
+    /// Simulates a crash that loses the last `lost` journal records, and starts a new engine.
     fn restart(&mut self, lost: usize) {
         self.journal.truncate(self.journal.len().saturating_sub(lost));
         let mut progress = Progress::default();
@@ -411,7 +417,7 @@ impl World {
         let delayed = progress.failures().filter(|(_, attempts)| attempts.delay_ms > 0).count();
         self.progress = progress.clone();
         let config = self.subscription.config().clone();
-        // As many as were held at a time may have been out.
+        // Up to one look-ahead of messages may have been in flight.
         let open = (0..self.tail().0).filter(|offset| !self.finished.contains(offset));
         self.known.extend(open.take(config.lookahead_max as usize + delayed).map(Offset));
         self.subscription = Subscription::new(config, progress, self.tail());
@@ -439,8 +445,8 @@ impl World {
         assert!(next.is_none_or(|next| next > self.now), "a deadline that is due stays");
     }
 
-    /// Whoever lets its time run out gives up, in Shared, what its client has besides, if there is
-    /// anybody else; who has nothing left takes the next.
+    /// Models ack timeouts for prefetching clients. In `Shared` with other consumers, the client's
+    /// buffer is released. Otherwise a client with nothing left in flight starts its next message.
     fn run_out(&mut self) {
         let now = self.now;
         let is_over = |out: &Out| matches!(out, Out::InFlight(_, until) if *until <= now);
@@ -473,7 +479,10 @@ impl World {
         let skipped: Vec<u64> = effects.iter().filter_map(unmatched).collect();
         for offset in skipped {
             assert_eq!(self.kind(), SubscriptionType::KeyShared);
-            assert!(!self.streams.is_empty(), "{offset} was skipped with nobody there");
+            assert!(
+                !self.streams.is_empty(),
+                "{offset} was skipped while no consumer was connected"
+            );
             self.excused.insert(offset);
         }
         effects.into_iter().for_each(|effect| self.perform(effect));
@@ -576,10 +585,10 @@ impl World {
         self.journal.push(step);
     }
 
-    /// What must hold after every step.
+    /// Checks the invariants that must hold after every step.
     fn check(&self) {
         let engine = &self.subscription;
-        assert_eq!(engine.progress(), &self.progress, "the journal says what the engine says");
+        assert_eq!(engine.progress(), &self.progress, "the journal matches the engine's progress");
         let stats = engine.stats(self.now);
         let queued = self.out.values().filter(|out| matches!(out, Out::Queued(_))).count();
         assert_eq!(stats.queued as usize, queued);
@@ -601,7 +610,7 @@ impl World {
         }
     }
 
-    /// The reason is a true one.
+    /// Checks that the engine's reported wait reason agrees with the model.
     fn check_why(&self, window_used: u64) {
         let engine = &self.subscription;
         let has_room = |c: &ConsumerId| self.streams.get(c).is_some_and(|s| s.queue.len() < s.size);
@@ -641,11 +650,14 @@ impl World {
                 assert_eq!(self.kind(), SubscriptionType::KeyShared);
                 assert!(engine.members().len() > self.streams.len());
             }
-            Why::Stalled | Why::Overdue { .. } => panic!("no reason, but it does not move"),
+            Why::Stalled | Why::Overdue { .. } => {
+                panic!("the subscription stalled without a reason")
+            }
         }
     }
 
-    /// From here on everybody behaves: then everything gets finished.
+    /// Attaches one well-behaved consumer, stops injecting failures, and checks that every message
+    /// finishes.
     fn heal(&mut self) {
         for id in 1..=4 {
             self.end_stream(ConsumerId(id), false);

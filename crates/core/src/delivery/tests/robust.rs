@@ -1,4 +1,4 @@
-//! Size and hostility: big windows stay cheap, and any event with any numbers is survived.
+//! Tests that large windows stay fast and that arbitrary events never cause a panic.
 
 use super::super::*;
 use super::script::config;
@@ -6,8 +6,8 @@ use crate::task::{Task, attribute};
 use proptest::prelude::*;
 use std::sync::Arc;
 
-/// Runs a subscription over `total` messages; `settle` acks the oldest or the newest first.
-/// Anything quadratic in the window or the look-ahead would take minutes here.
+/// Delivers and acks `total` messages, and returns how many each consumer received. An algorithm
+/// that is quadratic in the window or the look-ahead would take minutes here.
 fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -> Vec<u64> {
     let mut subscription = Subscription::new(config(setup), Progress::default(), Offset(total));
     let mut events: Vec<Event> = Vec::new();

@@ -1,22 +1,30 @@
-//! The script runner: one command per line in, the engine's effects behind each line out.
+//! Runs scripted scenarios against the delivery engine and records a trace of its effects.
 //!
-//! A script begins with the set-up: kind, policy `max,timeout,base,max_delay,poison`, and options
-//! `window=N`, `lookahead=N`, `delayed=N`, `lease=MS`, `total=MS`, `bytes=N` (each message has 100),
-//! `all` (shows the records that only a restart needs). Then commands:
-//! - `join a [room=N] [filters=x*,y]`: subscribe and open; without `room` the stream drains itself
-//! - `attach`, `open`, `drain a N`, `kill a`, `close a` (clean), `detach a`
-//! - `publish k1 k2*3`: one message per key; `gap N`: offsets that the log does not have;
-//!   `promised N`: the same, and the engine is told so
-//! - `ack 0 3..5`, `nack 0 [delay=ms] [reason]`, `dead ok 0`, `dead fail 0 reason`
-//! - `claim a 0#1 ack|nack|extend=MS [epoch=N]`: the same from the native wire; `extend 0 MS`
-//! - `+30s`, `+500ms`; `seek N`; `purge N`; `policy ...`; `window N`; `why`; `failing`; `stats`; `progress`
-//! - `hold`/`answer`: keep fetches back, answer them; `unreadable`: fail the one kept back; `lost`:
-//!   fail the first read of evicted messages that is kept back
-//! - `forget N`: the log has this no more; `sleep MS`: the clock moves and no timer rings
-//! - `restart`: a new engine from what was recorded; all streams are gone
+//! The first line of a script has the subscription type, the policy
+//! `max,timeout,base,max_delay,poison`, and the options `window=N`, `lookahead=N`, `delayed=N`,
+//! `lease=MS`, `total=MS`, `bytes=N` (each message has 100) and `all` (also trace `Delivered` and
+//! `Delayed` records). The other lines are commands:
+//! - `join a [room=N] [filters=x*,y]`: subscribe and open a stream with a send queue of N messages;
+//!   without `room`, the queue drains automatically
+//! - `attach`, `open`, `drain a N`, `kill a`, `close a` (graceful), `detach a`
+//! - `publish k1 k2*3`: publish one message per key
+//! - `gap N`: add offsets that are missing from the log; `promised N`: also report them to the
+//!   engine
+//! - `ack 0 3..5`, `nack 0 [delay=ms] [reason]`, `extend 0 MS`
+//! - `claim a 0#1 ack|nack|extend=MS [epoch=N]`: respond with an attempt id, as the native protocol
+//!   does
+//! - `dead ok 0`, `dead fail 0 reason`: complete a dead-letter copy
+//! - `+30s`, `+500ms`: advance the clock and fire timers; `sleep MS`: advance it without firing
+//!   them
+//! - `seek N`, `purge N`, `policy ...`, `window N`
+//! - `why`, `failing`, `stats`, `progress`: print diagnostics
+//! - `hold`, `answer`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
+//!   `lost`: fail the first suspended refetch
+//! - `forget N`: remove an offset from the log
+//! - `restart`: start a new engine from the journal, without streams
 //!
-//! Shown are deliveries `a<-0#1` (consumer, offset, attempt), records, dead letters and the notes
-//! that tell of skipped messages. Time is shown where it passes.
+//! The trace shows deliveries as `a<-0#1` (consumer, offset, attempt), and also journal records,
+//! dead letters and skipped messages. Effects caused by timers have a timestamp.
 
 use super::super::*;
 use crate::intent::PoisonPolicy;
@@ -44,17 +52,17 @@ struct Runner {
     now: Tick,
     log: Vec<Option<Arc<str>>>,
     journal: Vec<Step>,
-    /// Consumers whose connection takes everything at once.
+    /// Whether each consumer's send queue drains automatically.
     eager: BTreeMap<ConsumerId, bool>,
     is_holding: bool,
     kept: Option<(Offset, u32)>,
-    /// Reads of evicted messages, while fetches are kept back.
+    /// Suspended reads of evicted messages.
     kept_bodies: VecDeque<(Offset, u32)>,
-    /// Everything that streams were given: offset and ticket.
+    /// The offset and ticket of every delivery to each consumer.
     queues: BTreeMap<ConsumerId, Vec<(Offset, u64)>>,
     shown: Vec<String>,
     shows_time: bool,
-    /// Shows also the records that only a restart needs.
+    /// Whether the trace includes `Delivered` and `Delayed` journal records.
     shows_all: bool,
     trace: String,
 }
@@ -111,7 +119,7 @@ impl Runner {
                 }
             }
             "nack" => self.nack(rest),
-            // What the native wire says: `claim a 0#1 ack|nack|extend=MS`.
+            // A response with an attempt id: `claim a 0#1 ack|nack|extend=MS`.
             "claim" => {
                 let (offset, number) = rest[1].split_once('#').expect("offset#attempt");
                 let (offset, consumer) = (Offset(num(offset)), consumer(rest[0]));
@@ -226,7 +234,7 @@ impl Runner {
         assert_eq!(
             &progress,
             self.subscription.progress(),
-            "the journal says what the engine says"
+            "the journal matches the engine's progress"
         );
         let config = self.subscription.config().clone();
         let tail = Offset(self.log.len() as u64);
@@ -235,7 +243,7 @@ impl Runner {
         self.kept_bodies.clear();
     }
 
-    /// Moves the clock, with a deadline event at every moment that the engine asks for.
+    /// Advances the clock and sends a deadline event at each time that the engine requests.
     fn advance(&mut self, span: &str) {
         let ms = match span.strip_suffix("ms") {
             Some(ms) => num(ms),
@@ -311,7 +319,7 @@ impl Runner {
                     }
                     Step::Moved { cursor } => format!("moved:{cursor}"),
                     Step::Task(step) => format!("{step:?}"),
-                    // They follow from what is shown.
+                    // These records are implied by the rest of the trace.
                     Step::Delivered { .. } | Step::Delayed { .. } if !self.shows_all => return,
                     Step::Delivered { offset, attempt } => format!("sent:{offset}#{attempt}"),
                     Step::Delayed { offset, delay_ms } => format!("delay:{offset}={delay_ms}ms"),
@@ -353,7 +361,7 @@ impl Runner {
     }
 }
 
-/// The figures that are not 0.
+/// Formats the non-zero statistics.
 fn stats(stats: &Stats) -> String {
     let figures = [
         ("backlog", stats.backlog),

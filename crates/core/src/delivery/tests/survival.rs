@@ -1,10 +1,11 @@
-//! What survives the death of the broker: attempts, waits, blocks. And what does not have to.
+//! Tests of the state that survives a broker crash: attempt counts, redelivery delays and blocked
+//! messages.
 
 use super::script::check;
 use expect_test::expect;
 
-/// U03 b with the broker dying too: each delivery counts, but for the very first, which nobody
-/// lived to tell of.
+/// A message that crashes both consumer and broker is eventually dead-lettered. Every delivery
+/// counts except the first, which is not journaled.
 #[test]
 fn u03_a_message_that_kills_consumer_and_broker_together_wears_out() {
     check(
@@ -40,7 +41,8 @@ fn u03_a_message_that_kills_consumer_and_broker_together_wears_out() {
     );
 }
 
-/// What may have been out is recorded when it goes out again; what is new is not.
+/// A delivery is journaled if the message may have been in flight before the restart, but not if it
+/// is new.
 #[test]
 fn only_what_may_have_been_out_is_recorded_at_its_first_delivery() {
     check(
@@ -62,7 +64,8 @@ fn only_what_may_have_been_out_is_recorded_at_its_first_delivery() {
     );
 }
 
-/// A wait goes on after a restart, as long as it was, from then on; a delivery ends it.
+/// A redelivery delay starts again in full after a restart, unless the redelivery has already
+/// begun.
 #[test]
 fn waits_go_on_after_a_restart() {
     check(
@@ -95,7 +98,7 @@ fn waits_go_on_after_a_restart() {
     );
 }
 
-/// What is given back uncounted is not counted by a restart either.
+/// A delivery released by a graceful close does not count as an attempt after a restart either.
 #[test]
 fn a_clean_close_is_not_counted_after_a_restart() {
     check(
@@ -123,7 +126,7 @@ fn a_clean_close_is_not_counted_after_a_restart() {
     );
 }
 
-/// A client that has a message when the broker dies may finish it before it is delivered again.
+/// A client that holds a message when the broker crashes can still ack it before it is redelivered.
 #[test]
 fn an_ack_counts_after_a_restart_before_the_message_is_read_again() {
     check(
