@@ -4,16 +4,17 @@
 
 use crate::access::{Access, check_form};
 use crate::admin::find;
-use crate::form;
+use crate::form::{self, verb};
 use crate::held::HELD;
-use crate::layout::{Page, capital, sentence};
+use crate::layout::{Page, told};
 use crate::links::base;
 use crate::outcome::{OUTCOME, Outcome};
 use crate::problem::Problem;
 use crate::request::{Request, local, topic_path, with_more};
-use crate::server::Shared;
+use crate::state::Shared;
+use crate::words::{capital, sentence};
 use danube_ops::{Effect, Op, Reply};
-use maud::{Markup, html};
+use maud::html;
 use serde_json::{Map, Value};
 
 /// What a form leads to.
@@ -167,54 +168,6 @@ async fn confirm(
         }
     };
     Ok(Page { title, section: "/operations", body, lines: vec![line], ..Page::default() })
-}
-
-/// The page of an outcome.
-///
-/// # Errors
-/// When it is not kept any more, or nothing was done.
-pub(crate) fn outcome(shared: &Shared, number: &str) -> Result<Page, Problem> {
-    let found = number.parse().ok().and_then(|number| shared.outcomes.find(number));
-    let Outcome { line, then, reply } = found.ok_or_else(|| {
-        Problem::not_found("this outcome is not kept any more")
-            .next("the topic's page shows what holds now")
-    })?;
-    let then = then.unwrap_or_else(|| "/".to_owned());
-    let is_no = reply.refused.is_some() || reply.partial.is_some();
-    let title = match (is_no, reply.pending) {
-        (true, _) => "Not all of it was done",
-        (false, true) => "What would happen",
-        (false, false) => "Done",
-    };
-    let body = html! {
-        (told(&reply))
-        div.actions { a.action href=(then) { "Go on" } }
-    };
-    let section = "/operations";
-    Ok(Page { title: title.to_owned(), section, body, lines: vec![line], ..Page::default() })
-}
-
-/// A reply in words.
-pub(crate) fn told(reply: &Reply) -> Markup {
-    html! {
-        @for why in reply.refused.iter().chain(&reply.partial) {
-            div.notice.bad role="alert" { p { strong { (sentence(why)) } } }
-        }
-        @if reply.text.is_empty() { p { "Nothing more to tell." } }
-        @else { pre.payload tabindex="0" { (reply.text) } }
-        @for note in &reply.notes { p.quiet { (sentence(note)) } }
-    }
-}
-
-/// What an operation does, in words.
-pub(crate) fn verb(op: &Op) -> String {
-    op.spec.path.1.replace('-', " ").replace("dlq", "dead letters")
-}
-
-/// An operation as a heading.
-pub(crate) fn name(op: &Op) -> String {
-    let (noun, verb) = (op.spec.path.0, verb(op));
-    if noun.is_empty() { capital(&verb) } else { format!("{}: {verb}", capital(noun)) }
 }
 
 #[cfg(test)]

@@ -3,13 +3,12 @@
 //! Law: a form's fields are the operation's own arguments under their own names.
 
 use crate::access::Access;
-use crate::act::verb;
 use crate::admin::OpPath;
 use crate::held::HELD;
-use crate::layout::capital;
 use crate::problem::Problem;
 use crate::request::Pairs;
-use crate::server::Shared;
+use crate::state::Shared;
+use crate::words::capital;
 use danube_ops::{Effect, Op};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -41,6 +40,17 @@ pub(crate) fn path(op: &Op) -> String {
     let (noun, verb) = op.spec.path;
     let parts: Vec<&str> = [noun, verb].into_iter().filter(|part| !part.is_empty()).collect();
     format!("/operations{}", crate::request::path(&parts))
+}
+
+/// What an operation does, in words.
+pub(crate) fn verb(op: &Op) -> String {
+    op.spec.path.1.replace('-', " ").replace("dlq", "dead letters")
+}
+
+/// An operation as a heading.
+pub(crate) fn name(op: &Op) -> String {
+    let (noun, verb) = (op.spec.path.0, verb(op));
+    if noun.is_empty() { capital(&verb) } else { format!("{}: {verb}", capital(noun)) }
 }
 
 /// That the form is ours.

@@ -7,8 +7,9 @@ use crate::access::Access;
 use crate::outcome::{OUTCOME, Outcome};
 use crate::problem::Problem;
 use crate::request::Request;
-use crate::server::Shared;
-use crate::words::{Level, chip};
+use crate::state::Shared;
+use crate::words::{Level, chip, sentence};
+use danube_ops::Reply;
 use maud::{DOCTYPE, Markup, html};
 
 /// The pages that every page leads to: path, name.
@@ -85,17 +86,16 @@ pub(crate) fn refusal(problem: &Problem) -> Markup {
     }
 }
 
-/// With a capital letter and a full stop, as a sentence on a page has them.
-pub(crate) fn sentence(text: &str) -> String {
-    let end = if text.ends_with(['.', '!', '?', '…', ':']) { "" } else { "." };
-    format!("{}{end}", capital(text))
-}
-
-/// With a capital letter.
-pub(crate) fn capital(text: &str) -> String {
-    let mut letters = text.chars();
-    let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
-    format!("{first}{}", letters.as_str())
+/// A reply in words.
+pub(crate) fn told(reply: &Reply) -> Markup {
+    html! {
+        @for why in reply.refused.iter().chain(&reply.partial) {
+            div.notice.bad role="alert" { p { strong { (sentence(why)) } } }
+        }
+        @if reply.text.is_empty() { p { "Nothing more to tell." } }
+        @else { pre.payload tabindex="0" { (reply.text) } }
+        @for note in &reply.notes { p.quiet { (sentence(note)) } }
+    }
 }
 
 /// The whole document.
@@ -186,9 +186,21 @@ fn header(page: &Page, shared: &Shared, request: &Request) -> Markup {
                 }
             }
             @if shared.access == Access::ReadOnly { span.chip.calm { "Read-only" } }
-            @if let Some(badge) = crate::sign_in::badge(shared, request) { (badge) }
+            @if let Some(badge) = badge(shared, request) { (badge) }
         }
     }
+}
+
+/// Who is signed in, and the way out.
+fn badge(shared: &Shared, request: &Request) -> Option<Markup> {
+    let name = crate::session::name(request).filter(|_| shared.signs_in)?;
+    Some(html! {
+        form.theme method="post" action="/sign-out" {
+            (crate::form::token(shared))
+            span.quiet { (name) }
+            button type="submit" { "Sign out" }
+        }
+    })
 }
 
 fn themes(shared: &Shared, request: &Request, theme: &str) -> Markup {

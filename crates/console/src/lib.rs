@@ -25,7 +25,9 @@ mod payload;
 mod problem;
 mod request;
 mod server;
+mod session;
 mod sign_in;
+mod state;
 #[cfg(test)]
 mod tests;
 mod visible;

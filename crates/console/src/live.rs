@@ -6,7 +6,7 @@
 
 use crate::problem::Problem;
 use crate::request::Request;
-use crate::server::Shared;
+use crate::state::Shared;
 use axum::response::IntoResponse;
 use axum::response::Response;
 use axum::response::sse::{Event, KeepAlive, Sse};

@@ -13,7 +13,9 @@ use crate::live;
 use crate::outcome::Outcomes;
 use crate::problem::Problem;
 use crate::request::{Request, local, pairs};
+use crate::session;
 use crate::sign_in;
+use crate::state::Shared;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -48,20 +50,6 @@ pub struct Console {
     shared: Arc<Shared>,
 }
 
-/// What all pages share, for one who looks at them.
-#[derive(Debug, Clone)]
-pub(crate) struct Shared {
-    pub(crate) admin: Admin,
-    broker: Channel,
-    pub(crate) signs_in: bool,
-    pub(crate) access: Access,
-    pub(crate) token: Token,
-    pub(crate) outcomes: Outcomes,
-    pub(crate) held: HeldSecrets,
-    pub(crate) viewers: Arc<Semaphore>,
-    pub(crate) stopping: CancellationToken,
-}
-
 impl Console {
     /// A console; it asks nothing before somebody looks.
     pub fn new(options: Options) -> Console {
@@ -90,14 +78,6 @@ impl Console {
     }
 }
 
-impl Shared {
-    /// The same for whom `token` names.
-    pub(crate) fn of(&self, token: Option<&str>) -> Shared {
-        let admin = Admin::new(self.broker.clone(), token);
-        Shared { admin, outcomes: self.outcomes.of(token), ..self.clone() }
-    }
-}
-
 /// An answer without a network, for tests.
 #[cfg(test)]
 pub(crate) async fn answer_to(
@@ -123,7 +103,7 @@ async fn answer(
     if let Some(Ok(host)) = uri.authority().map(|host| host.as_str().try_into()) {
         request.headers.insert(header::HOST, host);
     }
-    let shared = match sign_in::token(&request).filter(|_| shared.signs_in) {
+    let shared = match session::token(&request).filter(|_| shared.signs_in) {
         Some(token) => Arc::new(shared.of(Some(token))),
         None => shared,
     };

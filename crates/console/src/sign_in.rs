@@ -10,17 +10,14 @@ use crate::admin::Answer;
 use crate::layout::{self, Page};
 use crate::problem::Problem;
 use crate::request::{Request, local, with_query};
-use crate::server::Shared;
+use crate::session::{NAME, TOKEN};
+use crate::state::Shared;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::html;
 use serde::Deserialize;
 use serde_json::json;
 
-/// The cookie with the token.
-const TOKEN: &str = "danube-token";
-/// The cookie with whom the token names, for people to read.
-const NAME: &str = "danube-name";
 /// Longest token that is kept: browsers take no larger cookies.
 const TOKEN_LEN_MAX: usize = 3_800;
 /// Where one signs in.
@@ -30,16 +27,6 @@ pub(crate) const PATH: &str = "/sign-in";
 #[derive(Deserialize)]
 struct Identity {
     principal: Option<String>,
-}
-
-/// The token of whoever sent `request`.
-pub(crate) fn token(request: &Request) -> Option<&str> {
-    request.cookie(TOKEN).filter(|token| !token.is_empty())
-}
-
-/// Whom the token names.
-pub(crate) fn name(request: &Request) -> Option<&str> {
-    request.cookie(NAME).filter(|name| !name.is_empty())
 }
 
 /// To the page where one signs in, and back afterwards.
@@ -106,18 +93,6 @@ pub(crate) fn leave(shared: &Shared, request: &Request) -> Result<Response, Prob
     check_form(request, &shared.token)?;
     let gone = [TOKEN, NAME].map(|name| format!("{}; Max-Age=0", cookie(request, name, "")));
     Ok((headers(gone), Redirect::to(PATH)).into_response())
-}
-
-/// Who is signed in, and the way out.
-pub(crate) fn badge(shared: &Shared, request: &Request) -> Option<Markup> {
-    let name = name(request).filter(|_| shared.signs_in)?;
-    Some(html! {
-        form.theme method="post" action="/sign-out" {
-            (crate::form::token(shared))
-            span.quiet { (name) }
-            button type="submit" { "Sign out" }
-        }
-    })
 }
 
 fn headers(cookies: [String; 2]) -> HeaderMap {

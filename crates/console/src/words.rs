@@ -302,6 +302,19 @@ pub(crate) fn clock(ms: u64) -> Markup {
     html! { time datetime=(exact) title=(exact) { (short) " UTC" } }
 }
 
+/// With a capital letter and a full stop, as a sentence on a page has them.
+pub(crate) fn sentence(text: &str) -> String {
+    let end = if text.ends_with(['.', '!', '?', '…', ':']) { "" } else { "." };
+    format!("{}{end}", capital(text))
+}
+
+/// With a capital letter.
+pub(crate) fn capital(text: &str) -> String {
+    let mut letters = text.chars();
+    let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    format!("{first}{}", letters.as_str())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,7 @@ use crate::links::{heads, topic};
 use crate::model::{Binding, Identity, Role};
 use crate::problem::Problem;
 use crate::request::Request;
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::{Level, chip};
 use maud::{Markup, html};
 use serde_json::json;

@@ -3,12 +3,12 @@
 use crate::access::Access;
 use crate::admin::{Answer, known};
 use crate::form;
-use crate::layout::{Page, sentence};
+use crate::layout::Page;
 use crate::model::{Field, Plan, PlanItem};
 use crate::problem::Problem;
 use crate::request::Request;
-use crate::server::Shared;
-use crate::words::{Level, chip, count};
+use crate::state::Shared;
+use crate::words::{Level, chip, count, sentence};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 

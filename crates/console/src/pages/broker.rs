@@ -9,7 +9,7 @@ use crate::layout::Page;
 use crate::links::{self, figure, heads};
 use crate::model::{Cluster, Connected, Connection, LogLine, Status};
 use crate::problem::Problem;
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::{Level, bytes, chip, count, moment, number, span, time};
 use maud::{Markup, html};
 use serde_json::json;

@@ -7,7 +7,7 @@ use crate::admin::Answer;
 use crate::chart::{Frame, Unit, chart};
 use crate::model::{Figures, Series, Topic};
 use crate::problem::Problem;
-use crate::server::Shared;
+use crate::state::Shared;
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use crate::links::{self, figure, heads};
 use crate::model::{Cluster, Moves, Spread, Standing};
 use crate::problem::Problem;
 use crate::request::with_query;
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::{Level, chip, number};
 use maud::{Markup, html};
 use serde_json::json;

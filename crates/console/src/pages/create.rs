@@ -7,7 +7,7 @@ use crate::layout::Page;
 use crate::model::Subject;
 use crate::problem::Problem;
 use crate::request::with_query;
-use crate::server::Shared;
+use crate::state::Shared;
 use maud::{Markup, html};
 use serde_json::json;
 

@@ -11,7 +11,7 @@ use crate::model::{Letter, Message, Replay};
 use crate::payload::Body;
 use crate::problem::Problem;
 use crate::request::topic_path;
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::{Level, chip, count, moment, number};
 use danube_ops::Effect;
 use maud::{Markup, html};

@@ -11,7 +11,7 @@ use crate::model::{Message, Partition, Topic};
 use crate::payload::Body;
 use crate::problem::Problem;
 use crate::request::{Request, topic_path, with_query};
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::{bytes, moment, time};
 use maud::{Markup, html};
 use serde_json::{Value, json};

@@ -12,6 +12,7 @@ mod dead_letters;
 mod messages;
 mod namespaces;
 mod operations;
+mod outcome;
 mod overview;
 mod schemas;
 mod seek;
@@ -26,7 +27,7 @@ use crate::links::base;
 use crate::model::Topic;
 use crate::problem::Problem;
 use crate::request::{Request, local, topic_path};
-use crate::server::Shared;
+use crate::state::Shared;
 use danube_ops::Op;
 
 /// The page that a request asks for.
@@ -71,7 +72,7 @@ pub(crate) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
         ["operations"] => Ok(operations::list()),
         ["operations", verb] => operations::one(shared, request, "", verb),
         ["operations", noun, verb] => operations::one(shared, request, noun, verb),
-        ["outcomes", number] => crate::act::outcome(shared, number),
+        ["outcomes", number] => outcome::show(shared, number),
         _ => Err(nothing()),
     }
 }

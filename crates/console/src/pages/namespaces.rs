@@ -7,7 +7,7 @@ use crate::links::heads;
 use crate::model::Limits;
 use crate::problem::Problem;
 use crate::request::{path, with_query};
-use crate::server::Shared;
+use crate::state::Shared;
 use maud::html;
 use serde_json::json;
 

@@ -1,13 +1,12 @@
 //! Every operation: how it is called in a shell, by an assistant and here; and a form for each.
 
-use crate::act::{name, verb};
 use crate::admin::find;
-use crate::form;
-use crate::layout::{Page, capital, refusal, sentence};
+use crate::form::{self, name, verb};
+use crate::layout::{Page, refusal};
 use crate::problem::Problem;
 use crate::request::{Request, local};
-use crate::server::Shared;
-use crate::words::{Level, chip};
+use crate::state::Shared;
+use crate::words::{Level, capital, chip, sentence};
 use danube_ops::tools::{Level as Caller, tools};
 use danube_ops::{Effect, NOUNS, OPS, Op};
 use maud::{Markup, html};

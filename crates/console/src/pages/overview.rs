@@ -4,13 +4,13 @@ use super::charts;
 use super::topics::{first_steps, table};
 use crate::admin::Answer;
 use crate::chart::Unit;
-use crate::layout::{Page, sentence};
+use crate::layout::Page;
 use crate::links::{self, base};
 use crate::model::{Attention, Status};
 use crate::problem::Problem;
 use crate::request::topic_path;
-use crate::server::Shared;
-use crate::words::{self, bytes, chip, count, number, reason, span};
+use crate::state::Shared;
+use crate::words::{self, bytes, chip, count, number, reason, sentence, span};
 use maud::{Markup, html};
 use serde_json::json;
 

@@ -7,7 +7,7 @@ use crate::links::heads;
 use crate::model::{ListedVersion, Subject, Version};
 use crate::problem::Problem;
 use crate::request::{Request, path, with_query};
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::moment;
 use maud::{Markup, html};
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@ use crate::model::{Message, Sought, Topic};
 use crate::payload::Body;
 use crate::problem::Problem;
 use crate::request::{Request, topic_path};
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::{count, number, time};
 use maud::{Markup, html};
 use serde_json::json;

@@ -4,13 +4,13 @@
 use super::trail_of_topic;
 use crate::admin::{Answer, known};
 use crate::form::{self, button};
-use crate::layout::{Page, sentence};
+use crate::layout::Page;
 use crate::links::{self, base, figure, heads, partition};
 use crate::model::{Consumer, Explained, Explanation, Failing, Subscription, Topic};
 use crate::problem::Problem;
 use crate::request::{topic_path, with_query};
-use crate::server::Shared;
-use crate::words::{Level, chip, clock, count, number, reason, sharing, span};
+use crate::state::Shared;
+use crate::words::{Level, chip, clock, count, number, reason, sentence, sharing, span};
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use serde_json::json;

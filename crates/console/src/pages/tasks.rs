@@ -7,7 +7,7 @@ use crate::links::heads;
 use crate::model::{Task, Tasks};
 use crate::problem::Problem;
 use crate::request::{Request, topic_path, with_query};
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::{Level, chip, moment, number};
 use danube_ops::tasks::{STATES, has_ended};
 use maud::{Markup, html};

@@ -4,13 +4,15 @@
 use super::{Place, charts, topics, trail_to};
 use crate::admin::{Answer, known};
 use crate::form;
-use crate::layout::{Page, sentence};
+use crate::layout::Page;
 use crate::links::{self, figure, heads, partition};
 use crate::model::{Explanation, Figures, Row, Setting, Status, Subscription, Topic};
 use crate::problem::Problem;
 use crate::request::topic_path;
-use crate::server::Shared;
-use crate::words::{Level, chip, clock, intent, number, purpose, rate, reason, sharing, survives};
+use crate::state::Shared;
+use crate::words::{
+    Level, chip, clock, intent, number, purpose, rate, reason, sentence, sharing, survives,
+};
 use danube_ops::Op;
 use maud::{Markup, html};
 use serde_json::json;

@@ -7,7 +7,7 @@ use crate::links::{self, base, figure, heads, partition};
 use crate::model::{Row, Status};
 use crate::problem::Problem;
 use crate::request::{Request, topic_path, with_query};
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::words::{Level, chip, count, intent, number, purpose, rate, survives};
 use maud::{Markup, html};
 use serde_json::json;
