@@ -1,4 +1,4 @@
-// Keeps a page up to date while it is looked at, and shortens one click. Every page works without.
+// Adds live updates and applies a theme as soon as it is selected. Every page works without it.
 "use strict";
 
 (function theme() {
@@ -9,11 +9,11 @@
 })();
 
 (function arrive() {
-  // On a narrow screen the menu is longer than its line.
+  // On a narrow screen the menu overflows, so scroll the current entry into view.
   const menu = document.querySelector(".top nav");
   const here = menu.querySelector("[aria-current]");
   if (here) menu.scrollLeft = here.offsetLeft - menu.offsetLeft - (menu.clientWidth - here.clientWidth) / 2;
-  // What was done is told once.
+  // Remove the outcome parameter so that a reload does not show the success notice again.
   const address = new URL(location.href);
   if (!address.searchParams.has("outcome")) return;
   address.searchParams.delete("outcome");
@@ -31,7 +31,7 @@
     pulse.dataset.state = state;
   };
 
-  // Whoever reads with a keyboard or marks text keeps what is under the cursor.
+  // Updates pause while the live section has the focus or a text selection, which would be lost.
   const isInUse = () => {
     const active = document.activeElement;
     const selection = document.getSelection();
@@ -54,13 +54,13 @@
     source.addEventListener("open", () => say("Live", "on"));
     source.addEventListener("same", () => say("Live", "on"));
     source.addEventListener("live", (event) => {
-      if (isInUse()) return say("Paused while you are in it", "paused");
+      if (isInUse()) return say("Paused while focused", "paused");
       show(event.data);
       say("Live", "on");
     });
     source.addEventListener("over", () => {
       stop();
-      say("Ended: reload the page", "off");
+      say("Updates stopped: reload the page", "off");
     });
     source.addEventListener("error", () => say("Not connected", "off"));
   };
@@ -70,7 +70,7 @@
     source = null;
   };
 
-  // A page in the background costs the broker nothing.
+  // Close the stream while the tab is hidden, so that it puts no load on the broker.
   document.addEventListener("visibilitychange", () => (document.hidden ? stop() : start()));
   window.addEventListener("pagehide", stop);
   if (!document.hidden) start();

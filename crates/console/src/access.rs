@@ -1,34 +1,32 @@
-//! Who may do what here: how much the console is allowed, and whether a form is really ours.
+//! The console's access mode and its protection against cross-site request forgery (CSRF).
 //!
-//! What somebody may do, the broker decides by their [token](crate::sign_in), if it asks for one. What the
-//! console keeps out are other pages in the same browser: they may not send its forms (same origin, and
-//! a token that only our pages have). The broker's listener keeps them from reading its pages by DNS rebinding.
-//!
-//! Law: whatever is not clearly ours is refused.
+//! The broker authorizes each operation by the user's [token](crate::sign_in), if authentication is
+//! on. The console only stops other sites from submitting its forms: a form must come from the same
+//! origin and carry the CSRF token. The broker's HTTP listener guards against DNS rebinding.
 
 use crate::problem::Problem;
 use crate::request::Request;
 use std::net::SocketAddr;
 
-/// How much the console may do.
+/// The console's access mode, set with `--console`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Look and act.
+    /// Users can view pages and run operations that change the broker.
     On,
-    /// Look.
+    /// Users can view pages, but cannot change anything.
     ReadOnly,
-    /// It is not served.
+    /// The console is not served.
     Off,
 }
 
 impl Access {
-    /// What holds where nobody says anything: only a broker that this machine alone reaches may be
-    /// acted upon.
+    /// Returns the default mode for a broker without authentication: `On` if the HTTP address is a
+    /// loopback address, otherwise `ReadOnly`.
     pub fn of_address(http: SocketAddr) -> Access {
         if http.ip().is_loopback() { Access::On } else { Access::ReadOnly }
     }
 
-    /// Reads `on`, `read-only` or `off`.
+    /// Parses `on`, `read-only` or `off`.
     pub fn parse(word: &str) -> Option<Access> {
         match word {
             "on" => Some(Access::On),
@@ -39,15 +37,15 @@ impl Access {
     }
 }
 
-/// A word that other pages cannot know.
+/// A random 128-bit value that other sites cannot guess. Used as the CSRF token and as the id of
+/// held secrets.
 #[derive(Debug, Clone)]
 pub(crate) struct Token(String);
 
 impl Token {
-    /// A fresh one; it holds until the process ends.
     pub(crate) fn new() -> Token {
         let mut bytes = [0_u8; 16];
-        getrandom::fill(&mut bytes).expect("the system has randomness once it has booted");
+        getrandom::fill(&mut bytes).expect("the OS random number generator is available");
         Token(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
@@ -55,18 +53,20 @@ impl Token {
         &self.0
     }
 
-    /// Compares without telling by its time how far a guess is right.
+    /// Compares `guess` with this token in constant time.
     fn is(&self, guess: &str) -> bool {
         let pairs = self.0.bytes().zip(guess.bytes());
         guess.len() == self.0.len() && pairs.fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
     }
 }
 
-/// Refuses a form that another page sent.
+/// Rejects a form that comes from another origin or lacks the console's CSRF token.
 pub(crate) fn check_form(request: &Request, token: &Token) -> Result<(), Problem> {
     let foreign = || {
-        Problem::forbidden("this form was sent by a page of another origin, so nothing was done")
-            .next("open the console itself and send the form from there")
+        Problem::forbidden(
+            "form rejected: it was submitted from another origin; nothing was changed",
+        )
+        .next("open the console directly and submit the form from there")
     };
     if let Some(site) = request.header("sec-fetch-site")
         && !matches!(site, "same-origin" | "none")
@@ -83,9 +83,10 @@ pub(crate) fn check_form(request: &Request, token: &Token) -> Result<(), Problem
     }
     if !request.field("token").is_some_and(|guess| token.is(guess)) {
         return Err(Problem::forbidden(
-            "this form is not one that the broker gave out since it started, so nothing was done",
+            "form rejected: its CSRF token is missing or invalid (the broker may have \
+             restarted); nothing was changed",
         )
-        .next("go back, reload the page, and send the form again"));
+        .next("go back, reload the page, and submit the form again"));
     }
     Ok(())
 }

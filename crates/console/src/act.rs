@@ -1,6 +1,8 @@
-//! Forms that were sent: checked, confirmed where they destroy or move data, done, and told.
+//! Handles submitted forms: checks the CSRF token and the access mode, asks for confirmation of
+//! destructive operations, runs the operation and records its outcome.
 //!
-//! Law: one way in for every operation, so that none can be done without the checks.
+//! Invariant: every operation that changes the broker goes through [`post`], so none can skip these
+//! checks.
 
 use crate::access::{Access, check_form};
 use crate::admin::find;
@@ -17,18 +19,18 @@ use danube_ops::{Effect, Op, Reply};
 use maud::html;
 use serde_json::{Map, Value};
 
-/// What a form leads to.
+/// The response to a submitted form.
 pub(crate) enum Done {
-    /// Another page, by its path.
+    /// Redirect the browser to this path.
     See(String),
-    /// A page that asks once more, or shows a plan.
+    /// Render this page, such as a confirmation prompt or a manifest plan.
     Page(Box<Page>),
 }
 
-/// Takes a form that was sent to `request`'s path.
+/// Handles a form that was submitted to the path of `request`.
 ///
 /// # Errors
-/// Why nothing was done.
+/// The form fails the CSRF check, the path names no operation, or the operation fails.
 pub(crate) async fn post(shared: &Shared, request: &Request) -> Result<Done, Problem> {
     check_form(request, &shared.token)?;
     let parts: Vec<&str> = request.parts.iter().map(String::as_str).collect();
@@ -42,11 +44,11 @@ pub(crate) async fn post(shared: &Shared, request: &Request) -> Result<Done, Pro
         _ => None,
     };
     let op = op.ok_or_else(|| {
-        Problem::not_found("nothing can be sent to this address")
-            .next("the page of all operations shows what there is")
+        Problem::not_found("no form can be submitted to this URL")
+            .next("see the Operations page for the available operations")
     })?;
     match carry_out(shared, request, op).await {
-        // Who filled in a whole form gets it back as it was, with what is wrong with it.
+        // Show the form again with the user's input and the error.
         Err(problem) if request.field(form::WHOLE).is_some() => {
             let page = crate::pages::again(shared, request, op, &problem).await?;
             Ok(Done::Page(Box::new(page)))
@@ -63,9 +65,9 @@ async fn carry_out(shared: &Shared, request: &Request, op: &'static Op) -> Resul
     let is_dry = arguments.get("dry_run") == Some(&Value::Bool(true));
     let changes = op.spec.effect != Effect::Read && !is_dry;
     if shared.access != Access::On && changes {
-        return Err(Problem::forbidden("this console is read-only, so nothing was done").next(
-            "do it in a shell, or start the broker with `--console on` if everybody who reaches \
-             this address may act",
+        return Err(Problem::forbidden("this console is read-only; nothing was changed").next(
+            "use `danube ctl`, or start the broker with `--console on` if all users of this \
+             address may make changes",
         ));
     }
     let then = local(request.field("then")).map(str::to_owned);
@@ -79,15 +81,15 @@ async fn carry_out(shared: &Shared, request: &Request, op: &'static Op) -> Resul
     if changes {
         let line = logged;
         match &result {
-            Ok(_) => tracing::info!(line, "done from the console"),
+            Ok(_) => tracing::info!(line, "console operation succeeded"),
             Err(problem) => {
-                tracing::info!(line, reason = problem.message, "refused from the console");
+                tracing::info!(line, reason = problem.message, "console operation failed");
             }
         }
     }
     let reply = result?;
     if reply.is_secret {
-        let body = html! { (told(&reply)) p { "It is shown this once." } };
+        let body = html! { (told(&reply)) p { "This secret is shown only once." } };
         let (title, section) = ("Done".to_owned(), "/operations");
         let page = Page { title, section, body, lines: vec![line], ..Page::default() };
         return Ok(Done::Page(Box::new(page)));
@@ -97,13 +99,15 @@ async fn carry_out(shared: &Shared, request: &Request, op: &'static Op) -> Resul
     let onward = then.clone().filter(|_| changes && is_whole);
     let number = shared.outcomes.keep(Outcome { line, then, reply });
     Ok(Done::See(match onward {
-        // What was done is told where one goes on; an answer has a page of its own.
+        // A successful change is reported on the page that the user returns to. Other results get a
+        // page of their own.
         Some(path) => with_more(&path, OUTCOME, &number.to_string()),
         None => format!("/outcomes/{number}"),
     }))
 }
 
-/// Replaces the arguments that become part of a message. Reading the log does not need `ReadPayload`.
+/// Redacts the arguments that become message content before a command is logged, because reading
+/// the broker's log does not require the `ReadPayload` permission.
 fn without_message_content(arguments: &Map<String, Value>) -> Map<String, Value> {
     const CONTENT: [&str; 6] = ["message", "payload", "key", "attribute", "answer", "default"];
     let mut arguments = arguments.clone();
@@ -113,13 +117,14 @@ fn without_message_content(arguments: &Map<String, Value>) -> Map<String, Value>
     arguments
 }
 
-/// The page of the topic that was made.
+/// Returns the console path of the topic that the operation created, if any.
 fn made(reply: &Reply) -> Option<String> {
     let name = reply.data.get("created")?.get(0)?.as_str()?;
     Some(topic_path(base(name), &[]))
 }
 
-/// Asks once more, with what would happen where the operation can say.
+/// Builds the confirmation page for a destructive operation, with the result of a dry run if the
+/// operation supports one.
 async fn confirm(
     shared: &Shared,
     op: &'static Op,
@@ -146,14 +151,14 @@ async fn confirm(
     let body = html! {
         div.notice.warn {
             p { strong { (sentence(&warning.unwrap_or_else(|| op.about()))) } }
-            p { "Once it is done, going back does not undo it." }
+            p { "This cannot be undone." }
         }
         @for (name, value) in op.redact(&arguments).iter().filter(|(name, _)| form::is_long(name)) {
-            h2 { "With this " (name) }
+            h2 { "Submitted " (name) }
             pre.payload tabindex="0" { (value.as_str().unwrap_or_default()) }
         }
         @if let Some(reply) = &tried {
-            h2 { "What would happen" }
+            h2 { "Preview" }
             (told(reply))
         }
         form method="post" action=(form::path(op)) {
@@ -163,7 +168,7 @@ async fn confirm(
             @if let Some(then) = then { input type="hidden" name="then" value=(then); }
             div.actions {
                 button class=(form::class(op)) type="submit" { "Yes, do it" }
-                a.action href=(then.unwrap_or("/")) { "No, leave it" }
+                a.action href=(then.unwrap_or("/")) { "Cancel" }
             }
         }
     };

@@ -1,7 +1,7 @@
-//! How the pages ask the broker: an operation by its path, a document of arguments, an answer read
-//! into what the page needs of it.
+//! The client through which pages run admin operations and parse their JSON results.
 //!
-//! Law: no request but through an operation, so whatever a page does can be typed as well.
+//! Pages reach the broker only through operations, so everything on a page has a `danube ctl`
+//! equivalent.
 
 use crate::problem::Problem;
 use danube_ops::{Channel, OPS, Op, Reply, Session};
@@ -9,33 +9,33 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// Noun and verb.
+/// The noun and verb that identify an operation, such as `("topics", "create")`.
 pub(crate) type OpPath = (&'static str, &'static str);
 
-/// The broker, asked in somebody's name.
+/// Runs admin operations against the broker with one user's credentials.
 #[derive(Debug, Clone)]
 pub(crate) struct Admin {
     session: Arc<Session>,
 }
 
-/// An answer, and the line that asks the same.
+/// The parsed result of an operation, and the equivalent `danube ctl` command.
 #[derive(Debug)]
 pub(crate) struct Answer<T> {
     pub(crate) data: T,
     pub(crate) line: String,
 }
 
-/// The operation of that path.
+/// Looks up an operation by its noun and verb.
 pub(crate) fn find(noun: &str, verb: &str) -> Option<&'static Op> {
     OPS.iter().find(|op| op.spec.path == (noun, verb))
 }
 
-/// An operation that the pages name.
+/// Looks up an operation whose name is hard-coded in a page. Panics if it does not exist.
 pub(crate) fn known((noun, verb): OpPath) -> &'static Op {
-    find(noun, verb).expect("a test holds the pages' operations against the list")
+    find(noun, verb).expect("pages refer only to operations that exist")
 }
 
-/// A document of arguments; what is null is left out.
+/// Converts a JSON object to operation arguments, omitting null values.
 pub(crate) fn arguments(document: Value) -> Map<String, Value> {
     let Value::Object(mut arguments) = document else { return Map::new() };
     arguments.retain(|_, value| !value.is_null());
@@ -47,10 +47,10 @@ impl Admin {
         Admin { session: Arc::new(Session::inside(broker, token).acting_as("console")) }
     }
 
-    /// Runs an operation.
+    /// Runs an operation and returns its raw reply.
     ///
     /// # Errors
-    /// Why nothing was done.
+    /// The arguments are invalid, or the broker is unreachable or rejects the operation.
     pub(crate) async fn run(
         &self,
         op: &'static Op,
@@ -59,10 +59,10 @@ impl Admin {
         Ok(op.read(Value::Object(arguments))?.run(&self.session).await?)
     }
 
-    /// Runs an operation that only reads, and takes of its answer what `T` has.
+    /// Runs a read-only operation or a dry run, and deserializes its result into `T`.
     ///
     /// # Errors
-    /// Why it cannot be read.
+    /// The operation fails, or its result does not match `T`.
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         path: OpPath,
@@ -73,10 +73,8 @@ impl Admin {
         let line = op.command_line(&arguments);
         let reply = self.run(op, arguments).await?;
         let data = serde_json::from_value(reply.data).map_err(|error| {
-            Problem::internal(format!(
-                "the answer of `{line}` is not as this page knows it: {error}"
-            ))
-            .next("this is a defect of the console; the line itself works in a shell")
+            Problem::internal(format!("failed to parse the result of `{line}`: {error}"))
+                .next("this is a bug in the console; run the command in a shell instead")
         })?;
         Ok(Answer { data, line })
     }

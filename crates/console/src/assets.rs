@@ -1,4 +1,4 @@
-//! The files that pages name: one style, one script, one sign. They are part of the binary.
+//! The stylesheet, script and icon, embedded in the binary.
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -7,7 +7,7 @@ const STYLE: &str = include_str!("../assets/console.css");
 const SCRIPT: &str = include_str!("../assets/console.js");
 const ICON: &str = include_str!("../assets/icon.svg");
 
-/// The file of that name.
+/// Returns the HTTP response for the static asset `name`, if it exists.
 pub(crate) fn find(name: &str) -> Option<Response> {
     let (kind, text) = match name {
         "console.css" => ("text/css; charset=utf-8", STYLE),

@@ -1,18 +1,18 @@
-//! Charts of what was, drawn on the server as SVG, with axes that say how much and when.
-//!
-//! Law: the line is the samples and nothing between them that was not measured.
+//! Time-series charts with labelled axes, rendered on the server as SVG. Gaps in the samples are
+//! left blank instead of being interpolated.
 
 use crate::words::{bytes, number, rate};
 use maud::{Markup, html};
 use std::fmt::Write as _;
 
-/// Size of the drawing, in its own units; the page stretches it.
+/// Size of a chart in SVG user units. The page scales it to fit.
 const WIDTH: f64 = 600.0;
 const HEIGHT: f64 = 100.0;
-/// A longer time without a sample is a gap, as a multiple of the usual pause.
+/// The line of a chart is broken where two samples are more than this many sampling intervals
+/// apart.
 const GAP: u64 = 3;
 
-/// What a chart's values are.
+/// The unit of a chart's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
     PerSecond,
@@ -21,29 +21,30 @@ pub(crate) enum Unit {
 }
 
 impl Unit {
-    /// A value with its unit.
+    /// Formats `value` with this unit.
     pub(crate) fn told(self, value: f64) -> String {
         match self {
             Unit::PerSecond => rate(value),
-            // Neither is beyond what a u64 holds.
+            // Counts and byte sizes fit in a `u64`.
             Unit::Count => number(value.round() as u64),
             Unit::Bytes => bytes(value.round() as u64),
         }
     }
 }
 
-/// What a chart is of.
+/// The time range and sampling interval of a chart.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Frame {
-    /// The right end, in milliseconds since 1970.
+    /// Time at the right edge of the chart, in milliseconds since the Unix epoch.
     pub(crate) now: u64,
-    /// How far back it goes, in milliseconds.
+    /// Length of the time range shown, in milliseconds.
     pub(crate) span_ms: u64,
-    /// The usual time between two samples.
+    /// Expected time between two samples, in milliseconds.
     pub(crate) pause_ms: u64,
 }
 
-/// A chart with its name and its value now; times and values, the oldest first.
+/// Renders a chart captioned with `name` and the current `value`. `points` are (time, value) pairs,
+/// oldest first.
 pub(crate) fn chart(
     name: &str,
     unit: Unit,
@@ -55,10 +56,10 @@ pub(crate) fn chart(
     let top = match unit {
         Unit::Bytes => (highest.max(1.0).log2().ceil()).exp2(),
         Unit::PerSecond => round_up(1.0, highest),
-        // Half of it is a whole number too.
+        // Start at 2 so that the label at half height is also an integer.
         Unit::Count => round_up(2.0, highest),
     };
-    let label = format!("{name}, at most {} in the time shown", unit.told(highest));
+    let label = format!("{name}, peak {} in the period shown", unit.told(highest));
     html! {
         figure.chart {
             figcaption { (name) " " strong { (unit.told(value)) } }
@@ -83,7 +84,7 @@ fn ago(ms: u64) -> String {
     }
 }
 
-/// The next of `least` times 1, 2, 5, 10, 20, 50, …
+/// Rounds `value` up to `least` times 1, 2, 5, 10, 20, 50, and so on.
 fn round_up(least: f64, value: f64) -> f64 {
     let mut top = least;
     for factor in [2.0, 2.5, 2.0].into_iter().cycle() {
@@ -95,7 +96,7 @@ fn round_up(least: f64, value: f64) -> f64 {
     top
 }
 
-/// The samples as a path, or the area below them.
+/// Returns SVG path data for the line through `points`, or for the area below it.
 fn line(frame: Frame, top: f64, points: &[(u64, f64)], is_area: bool) -> String {
     let x = |at: u64| {
         let ago = frame.now.saturating_sub(at).min(frame.span_ms);
@@ -104,12 +105,12 @@ fn line(frame: Frame, top: f64, points: &[(u64, f64)], is_area: bool) -> String 
     let y = |value: f64| HEIGHT - HEIGHT * value / top;
     let mut path = String::new();
     let joins = |a: &(u64, f64), b: &(u64, f64)| b.0.saturating_sub(a.0) <= GAP * frame.pause_ms;
-    // Writing to a string does not fail.
+    // Writing to a `String` cannot fail.
     for part in points.chunk_by(joins) {
         let (Some(first), Some(last)) = (part.first(), part.last()) else { continue };
         let _ = match is_area {
             true => write!(path, "M{:.1} {HEIGHT}", x(first.0)),
-            // A step of no length is a dot, where nothing joins.
+            // The zero-length segment makes an isolated sample visible as a dot.
             false => write!(path, "M{:.1} {:.1}h0", x(first.0), y(first.1)),
         };
         for (at, value) in part {

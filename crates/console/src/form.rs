@@ -1,6 +1,6 @@
-//! Forms: every operation as one, made from its arguments; and the hidden half of them all.
-//!
-//! Law: a form's fields are the operation's own arguments under their own names.
+//! Renders an HTML form for any operation from its argument schema, and parses submitted forms back
+//! into arguments. The field of an argument is named `arg.<name>`; `one.<name>` carries a single
+//! list element verbatim.
 
 use crate::access::Access;
 use crate::admin::OpPath;
@@ -13,16 +13,17 @@ use danube_ops::{Effect, Op};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-/// Arguments whose text has lines.
+/// Arguments that take multi-line text and are rendered as text areas.
 const LONG: &[&str] = &["manifest", "schema", "message", "payload", "description"];
 
-/// What a form says that somebody filled in, rather than pressed.
+/// Hidden field that marks a form with user input, as opposed to a single button. Such a form is
+/// shown again if its operation fails.
 pub(crate) const WHOLE: &str = "whole";
 
-/// Operations that are asked about once more, and yet take nothing away.
+/// Operations that need confirmation but delete no data, so their buttons are not red.
 const MOVES: &[OpPath] = &[("topics", "replay-dlq"), ("topics", "seek")];
 
-/// How the button of an operation looks: red where it takes something away.
+/// Returns the CSS class of an operation's button, which is red if the operation deletes data.
 pub(crate) fn class(op: &Op) -> &'static str {
     match op.spec.effect {
         Effect::Destructive if !MOVES.contains(&op.spec.path) => "action danger",
@@ -30,36 +31,35 @@ pub(crate) fn class(op: &Op) -> &'static str {
     }
 }
 
-/// Whether an argument's text has lines.
+/// Checks whether the argument `name` takes multi-line text.
 pub(crate) fn is_long(name: &str) -> bool {
     LONG.contains(&name)
 }
 
-/// The path of an operation's form.
+/// Returns the URL path of an operation's form.
 pub(crate) fn path(op: &Op) -> String {
     let (noun, verb) = op.spec.path;
     let parts: Vec<&str> = [noun, verb].into_iter().filter(|part| !part.is_empty()).collect();
     format!("/operations{}", crate::request::path(&parts))
 }
 
-/// What an operation does, in words.
+/// Returns an operation's verb for display, such as "replay dead letters".
 pub(crate) fn verb(op: &Op) -> String {
     op.spec.path.1.replace('-', " ").replace("dlq", "dead letters")
 }
 
-/// An operation as a heading.
+/// Returns the page heading for an operation, such as "Topics: create".
 pub(crate) fn name(op: &Op) -> String {
     let (noun, verb) = (op.spec.path.0, verb(op));
     if noun.is_empty() { capital(&verb) } else { format!("{}: {verb}", capital(noun)) }
 }
 
-/// That the form is ours.
+/// Renders the hidden field that carries the CSRF token.
 pub(crate) fn token(shared: &Shared) -> Markup {
     html! { input type="hidden" name="token" value=(shared.token.as_str()); }
 }
 
-/// A form of nothing but a button: an operation whose arguments are known. `then` is where to go
-/// after it.
+/// Renders a button that runs `op` with fixed arguments and then redirects to the path `then`.
 pub(crate) fn button(
     shared: &Shared,
     op: &'static Op,
@@ -68,7 +68,7 @@ pub(crate) fn button(
     label: &str,
 ) -> Markup {
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
-    // A name of its own says that it is one value of a list.
+    // A name with a dot already has its prefix, as in `one.filter`.
     let name_of = |name: &str| match name.contains('.') {
         true => name.to_owned(),
         false => format!("arg.{name}"),
@@ -86,14 +86,14 @@ pub(crate) fn button(
     }
 }
 
-/// A link to an operation's form with some of it filled in.
+/// Renders a link to an operation's form, prefilled with `fields`.
 pub(crate) fn link(op: &'static Op, fields: &[(&str, &str)], then: &str, label: &str) -> Markup {
     let mut pairs = fields.to_vec();
     pairs.push(("then", then));
     html! { a.action href=(crate::request::with_query(&path(op), &pairs)) { (label) } }
 }
 
-/// The form of an operation, with what `given` has filled in.
+/// Renders the full form of an operation, prefilled with the values that `given` returns.
 pub(crate) fn of(
     op: &'static Op,
     given: &dyn Fn(&str) -> Option<String>,
@@ -109,7 +109,7 @@ pub(crate) fn of(
         .flatten()
         .filter_map(Value::as_str)
         .collect();
-    // In the order of the command line, which begins with what matters.
+    // Use the order of the command line, which puts the main arguments first.
     let command = op.command();
     let ids = command.get_arguments().map(|argument| argument.get_id().as_str().to_owned());
     let own = ids.filter(|id| id != "namespace" || !has(properties, "topic"));
@@ -135,7 +135,7 @@ pub(crate) fn of(
                 (field(&name, property, required.contains(&name.as_str()), shown))
             }
             @if is_allowed { button class=(class(op)) type="submit" { (verb) } }
-            @else { p.notice { "The console is read-only here, so this can only be done in a shell." } }
+            @else { p.notice { "The console is read-only. Run this operation in a shell." } }
         }
     }
 }
@@ -169,7 +169,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
     }
     html! {
         div.field {
-            label for=(id) { (label) @if is_required { span.quiet { " (needed)" } } }
+            label for=(id) { (label) @if is_required { span.quiet { " (required)" } } }
             @if !words.is_empty() {
                 select id=(id) name=(field) aria-describedby=(hint) {
                     @if !is_required { option value="" { "—" } }
@@ -185,15 +185,15 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
                     value=(given.unwrap_or_default()) required[is_required]
                     min=[(kind == "integer").then_some("0")] autocomplete="off" spellcheck="false" aria-describedby=(hint);
             }
-            p.hint id=(hint) { (help) @if kind == "array" { "; one a line" } }
+            p.hint id=(hint) { (help) @if kind == "array" { "; one per line" } }
         }
     }
 }
 
-/// The document of arguments that a sent form means.
+/// Converts the fields of a submitted form to the JSON arguments of `op`.
 ///
 /// # Errors
-/// A number that is none.
+/// An integer field does not hold a non-negative integer.
 pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Problem> {
     let schema = op.input_schema();
     let properties = schema.get("properties").and_then(Value::as_object);
@@ -202,7 +202,7 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Pro
         let field = format!("arg.{name}");
         let given = form.iter().filter(|(key, value)| *key == field && !value.is_empty());
         let given: Vec<&str> = given.map(|(_, value)| value.as_str()).collect();
-        // One value of a list, whatever is in it.
+        // Each `one.` field is one list element and is not split at line breaks.
         let one = format!("one.{name}");
         let whole: Vec<&str> =
             form.iter().filter(|(key, _)| *key == one).map(|(_, value)| value.as_str()).collect();
@@ -215,10 +215,10 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Pro
             Some("boolean") => Value::Bool(*first == "true"),
             Some("integer") => Value::from(first.trim().parse::<u64>().map_err(|_| {
                 Problem::invalid(format!(
-                    "`{name}` is `{}`, not a whole number",
+                    "`{name}` must be an integer, but is `{}`",
                     first.escape_debug()
                 ))
-                .next("go back and give a whole number of 0 or more")
+                .next("go back and enter an integer of 0 or more")
             })?),
             Some("array") => given
                 .iter()
@@ -234,7 +234,8 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Pro
     Ok(arguments)
 }
 
-/// Carries `arguments` to the next step of a form. Those that hold a secret stay on the server.
+/// Renders `arguments` as hidden fields for the next step of a form. Arguments that contain a
+/// secret stay on the server and are referred to by id.
 pub(crate) fn carried(shared: &Shared, op: &Op, arguments: &Map<String, Value>) -> Markup {
     let (secrets, public): (Map<_, _>, Map<_, _>) =
         arguments.clone().into_iter().partition(|(name, value)| op.holds_secret(name, value));
@@ -246,12 +247,13 @@ pub(crate) fn carried(shared: &Shared, op: &Op, arguments: &Map<String, Value>) 
     }
 }
 
-/// Says that a form was filled in again without its secrets.
+/// Renders the notice that secrets were removed from a form that is shown again.
 pub(crate) fn secrets_omitted() -> Markup {
-    html! { p.notice { "Values that may hold credentials are not shown again. Enter them again to send this form." } }
+    html! { p.notice { "Values that may contain credentials are not shown again. Re-enter them before submitting." } }
 }
 
-/// Returns `given` without the secrets in it; of a list, the other lines remain.
+/// Returns the field value `given` with secrets removed. In a list, only the lines that contain a
+/// secret are removed.
 fn without_secrets(op: &Op, name: &str, property: &Value, given: &str) -> String {
     if property["type"] != "array" {
         let is_secret = op.holds_secret(name, &Value::from(given));

@@ -9,24 +9,24 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-/// The form field that names held arguments.
+/// The form field that carries the id of the secrets held on the server.
 pub(crate) const HELD: &str = "held";
-/// Forms whose secrets are kept; the oldest is dropped first.
+/// Maximum number of forms whose secrets are held. The oldest is evicted first.
 const HELD_FORMS_MAX: usize = 16;
 
 struct Entry {
-    /// Random, so that only the page that was given it can use the secrets.
+    /// A random id, so that only the page that received it can use the secrets.
     id: Token,
     operation: String,
     secrets: Map<String, Value>,
 }
 
-/// The secrets of forms that wait for their confirmation.
+/// The secret arguments of forms that await confirmation.
 #[derive(Clone, Default)]
 pub(crate) struct HeldSecrets(Arc<Mutex<VecDeque<Entry>>>);
 
 impl HeldSecrets {
-    /// Keeps `secrets` for a later call of `op`, and returns the id that finds them.
+    /// Stores `secrets` for a later call of `op`, and returns their id.
     pub(crate) fn hold(&self, op: &Op, secrets: Map<String, Value>) -> Token {
         let id = Token::new();
         let mut entries = self.0.lock();
@@ -37,17 +37,19 @@ impl HeldSecrets {
         id
     }
 
-    /// Returns the arguments that were held under `id`.
+    /// Returns the secret arguments stored under `id`.
     ///
     /// # Errors
-    /// They were dropped, or held for another operation.
+    /// The entry was evicted, or belongs to another operation.
     pub(crate) fn find(&self, op: &Op, id: &str) -> Result<Map<String, Value>, Problem> {
         let entries = self.0.lock();
         let found =
             entries.iter().find(|entry| entry.id.as_str() == id && entry.operation == op.name());
         found.map(|entry| entry.secrets.clone()).ok_or_else(|| {
-            Problem::invalid("the credentials of this form are no longer kept, so nothing was done")
-                .next("fill in the form again")
+            Problem::invalid(
+                "the credentials entered in this form have expired; nothing was changed",
+            )
+            .next("fill in the form again")
         })
     }
 }

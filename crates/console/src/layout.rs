@@ -1,7 +1,7 @@
-//! What every page has around what it shows: the way to the others, the theme, the lines that ask
-//! the same in a shell.
+//! The HTML frame around every page: navigation, breadcrumbs, tabs, notices, theme selector and
+//! equivalent shell commands.
 //!
-//! Law: a page works without a script; the script only keeps it up to date.
+//! Every page works without JavaScript, which only adds live updates.
 
 use crate::access::Access;
 use crate::outcome::{OUTCOME, Outcome};
@@ -12,7 +12,7 @@ use crate::words::{Level, chip, sentence};
 use danube_ops::Reply;
 use maud::{DOCTYPE, Markup, html};
 
-/// The pages that every page leads to: path, name.
+/// The entries of the main navigation, as (path, label).
 const SECTIONS: &[(&str, &str)] = &[
     ("/", "Overview"),
     ("/topics", "Topics"),
@@ -26,33 +26,33 @@ const SECTIONS: &[(&str, &str)] = &[
     ("/operations", "Operations"),
 ];
 
-/// Seconds after which a page without a script looks again.
+/// Seconds between reloads of a live page when JavaScript is disabled.
 const REFRESH_S: u32 = 10;
 
-/// Lines of what was done that stand there at once; more are folded.
+/// Maximum number of output lines shown directly in a success notice. Longer output is collapsed.
 const DONE_LINES_MAX: usize = 4;
 
-/// A page.
+/// The content of one console page, without the common layout.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     pub(crate) title: String,
-    /// The section it belongs to, by its path.
+    /// Path of the main navigation entry to highlight.
     pub(crate) section: &'static str,
-    /// What it is a part of: names and paths, outermost first.
+    /// Breadcrumbs as (label, path), outermost first.
     pub(crate) trail: Vec<(String, String)>,
-    /// The pages about the same thing, this one among them.
+    /// Tabs for related pages, including the current one.
     pub(crate) tabs: Vec<Tab>,
-    /// What stands before all else.
+    /// Static content shown above the live section.
     pub(crate) top: Markup,
-    /// What changes while one looks. Where there is some, the page keeps itself up to date.
+    /// The section that is updated through server-sent events, if the page has one.
     pub(crate) live: Option<Markup>,
-    /// What stays.
+    /// Static content shown below the live section.
     pub(crate) body: Markup,
-    /// Lines for a shell that ask the same.
+    /// The `danube ctl` commands that are equivalent to this page.
     pub(crate) lines: Vec<String>,
 }
 
-/// One of several pages about the same thing.
+/// A link in a page's tab bar.
 #[derive(Debug)]
 pub(crate) struct Tab {
     pub(crate) name: &'static str,
@@ -60,12 +60,12 @@ pub(crate) struct Tab {
     pub(crate) is_here: bool,
 }
 
-/// The themes that can be chosen; `auto` is as the system has it.
+/// The selectable colour themes. `auto` follows the system setting.
 pub(crate) const THEMES: [&str; 3] = ["auto", "light", "dark"];
 
-/// The page of a problem.
+/// Builds the error page for `problem`.
 pub(crate) fn problem(problem: &Problem) -> Page {
-    let next = problem.next.clone().unwrap_or_else(|| "go back, or to the overview".to_owned());
+    let next = problem.next.clone().unwrap_or_else(|| "go back, or open the overview".to_owned());
     Page {
         title: problem.title().to_owned(),
         body: html! {
@@ -76,7 +76,7 @@ pub(crate) fn problem(problem: &Problem) -> Page {
     }
 }
 
-/// What went wrong, and what to do next.
+/// Renders an error message and its suggested remedy.
 pub(crate) fn refusal(problem: &Problem) -> Markup {
     html! {
         div.notice.bad role="alert" {
@@ -86,19 +86,19 @@ pub(crate) fn refusal(problem: &Problem) -> Markup {
     }
 }
 
-/// A reply in words.
+/// Renders the output of an operation with its errors and notes.
 pub(crate) fn told(reply: &Reply) -> Markup {
     html! {
         @for why in reply.refused.iter().chain(&reply.partial) {
             div.notice.bad role="alert" { p { strong { (sentence(why)) } } }
         }
-        @if reply.text.is_empty() { p { "Nothing more to tell." } }
+        @if reply.text.is_empty() { p { "No output." } }
         @else { pre.payload tabindex="0" { (reply.text) } }
         @for note in &reply.notes { p.quiet { (sentence(note)) } }
     }
 }
 
-/// The whole document.
+/// Renders `page` as a complete HTML document.
 pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Markup {
     let theme = request.cookie("theme").filter(|theme| THEMES.contains(theme)).unwrap_or("auto");
     let live = page.live.is_some().then(|| format!("/live{}", request.target));
@@ -156,7 +156,7 @@ pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Marku
     }
 }
 
-/// What became of the form that led here.
+/// Renders the success notice for the form that redirected to this page, if there was one.
 fn done(shared: &Shared, request: &Request) -> Option<Markup> {
     let number = request.query(OUTCOME)?.parse().ok()?;
     let Outcome { line, reply, .. } = shared.outcomes.find(number)?;
@@ -166,7 +166,7 @@ fn done(shared: &Shared, request: &Request) -> Option<Markup> {
     Some(html! {
         div.notice.good role="status" {
             p { (chip(Level::Good, "Done")) " " @for line in lines { span.line { (sentence(line)) " " } } }
-            @if is_long { details { summary { "What was done" } pre.payload tabindex="0" { (reply.text) } } }
+            @if is_long { details { summary { "Details" } pre.payload tabindex="0" { (reply.text) } } }
             p.quiet { code { (line) } }
         }
     })
@@ -191,7 +191,7 @@ fn header(page: &Page, shared: &Shared, request: &Request) -> Markup {
     }
 }
 
-/// Who is signed in, and the way out.
+/// Renders the name of the signed-in user and the sign-out button.
 fn badge(shared: &Shared, request: &Request) -> Option<Markup> {
     let name = crate::session::name(request).filter(|_| shared.signs_in)?;
     Some(html! {
@@ -219,11 +219,11 @@ fn themes(shared: &Shared, request: &Request, theme: &str) -> Markup {
     }
 }
 
-/// Lines for a shell.
+/// Renders the section that lists a page's equivalent shell commands.
 pub(crate) fn lines(lines: &[String]) -> Markup {
     html! {
         section.lines aria-labelledby="in-a-shell" {
-            h2 #in-a-shell { "The same in a shell" }
+            h2 #in-a-shell { "Equivalent commands" }
             @for line in lines { pre tabindex="0" { code { (line) } } }
         }
     }

@@ -1,12 +1,12 @@
-//! The console: what a broker does, for people who look before they type. Pages made on the
-//! server, embedded in the binary; readable without JavaScript, alive with a little of it.
+//! The web console: server-rendered pages, embedded in the binary, that work without JavaScript.
 //!
-//! Everything it shows and does is an operation of [`danube_ops`], asked of the broker like from anywhere
-//! else, in the name of whoever looks. What it leaves to others: every decision (the broker), where it is
-//! served (the broker's HTTP address), whether it may act (the configuration).
+//! Everything that the console shows or changes is an operation of [`danube_ops`], run with the
+//! user's credentials and authorized by the broker. The console does no work while no page is open.
+//! Message content and names are always escaped, and changes happen only through forms that pass
+//! the CSRF check.
 //!
-//! Law: nothing is computed while nobody looks, what comes from a message or a name stays text, and
-//! nothing is changed but by a form of ours that somebody sent.
+//! The modules are layered: shared state and HTML helpers at the bottom, then `pages`, then form
+//! submission, live updates and sign-in, and the router (`server`) on top.
 
 mod access;
 mod act;

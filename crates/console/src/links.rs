@@ -1,29 +1,29 @@
-//! Pieces that many pages have: the way to a topic, a subscription, a message; the head of a table;
-//! a figure with its chart.
+//! HTML fragments that many pages use: links to topics, subscriptions and messages, table parts,
+//! and example commands.
 
 use crate::request::topic_path;
 use danube_ops::text::{excerpt, shell_flag};
 use maud::{Markup, html};
 
-/// Bytes of a routing key that a table shows.
+/// Maximum number of bytes of a routing key shown in a table.
 const KEY_LEN_MAX: usize = 256;
 
-/// To a topic, by its name.
+/// Renders a link to a topic's page.
 pub(crate) fn topic(name: &str) -> Markup {
     html! { a href=(topic_path(name, &[])) { (name) } }
 }
 
-/// To a subscription, by its name.
+/// Renders a link to a subscription's page.
 pub(crate) fn subscription(topic: &str, name: &str) -> Markup {
     subscription_by(name, topic, name)
 }
 
-/// The same under another word.
+/// Renders a link to a subscription's page with a custom label.
 pub(crate) fn subscription_by(word: &str, topic: &str, name: &str) -> Markup {
     html! { a href=(topic_path(topic, &["subscriptions", name])) { (word) } }
 }
 
-/// The topic that a partition is of, or the topic itself.
+/// Returns a topic name without its `-part-N` suffix, if it has one.
 pub(crate) fn base(topic: &str) -> &str {
     match topic.rsplit_once("-part-") {
         Some((base, index)) if index.bytes().all(|byte| byte.is_ascii_digit()) => base,
@@ -31,18 +31,20 @@ pub(crate) fn base(topic: &str) -> &str {
     }
 }
 
-/// The number of a partition; nothing for a topic that has none.
+/// Returns the partition number in a topic name, or an empty string if the topic is not a
+/// partition.
 pub(crate) fn partition(topic: &str) -> &str {
     topic.strip_prefix(base(topic)).unwrap_or_default().trim_start_matches("-part-")
 }
 
-/// To a message, by its offset; the two words stay on one line.
+/// Renders a link to a message, labelled with its offset.
 pub(crate) fn message(topic: &str, offset: u64) -> Markup {
     let path = topic_path(topic, &["messages", &offset.to_string()]);
     html! { a href=(path) { "offset\u{a0}" (offset) } }
 }
 
-/// What a table is of, for who does not see it, and its columns; `#` is before one of figures.
+/// Renders a table's screen-reader caption and header row. A `#` before a column name marks the
+/// column as numeric.
 pub(crate) fn heads(caption: &str, columns: &[&str]) -> Markup {
     html! {
         caption.hidden { (caption) }
@@ -59,22 +61,22 @@ pub(crate) fn heads(caption: &str, columns: &[&str]) -> Markup {
     }
 }
 
-/// A message's key in a table.
+/// Renders a table cell with a message's routing key.
 pub(crate) fn key(key: Option<&str>) -> Markup {
     html! { td.none[key.is_none()] data-label="Key" { (excerpt(key.unwrap_or("—"), KEY_LEN_MAX)) } }
 }
 
-/// A figure in a table; nothing at all is told more quietly.
+/// Renders a numeric table cell. Zero is shown dimmed.
 pub(crate) fn figure(label: &str, value: &str) -> Markup {
     html! { td.n.zero[matches!(value, "0" | "0/s")] data-label=(label) { (value) } }
 }
 
-/// The line for a shell that sends a topic its first message.
+/// Renders a `danube produce` command that sends a sample message to `topic`.
 pub(crate) fn produce(topic: &str) -> Markup {
     html! { code { "danube produce " (shell_flag("topic", topic)) " --message hello" } }
 }
 
-/// The line for a shell that receives what a subscription gets.
+/// Renders a `danube consume` command for `subscription`.
 pub(crate) fn consume(topic: &str, subscription: &str) -> Markup {
     let (topic, subscription) =
         (shell_flag("topic", topic), shell_flag("subscription", subscription));

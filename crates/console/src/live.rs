@@ -1,8 +1,8 @@
-//! What changes on a page, sent again while somebody looks (server-sent events).
+//! Live page updates through server-sent events.
 //!
-//! A viewer asks for a page's living part; it is made anew every two seconds and sent when it has
-//! changed. Law: so many viewers and no more, each ends when its browser goes or the broker stops,
-//! and without one nothing of this runs.
+//! A page's live section is rendered again every two seconds and sent if it changed. The number of
+//! streams is limited. A stream ends when the browser disconnects or the broker stops, and nothing
+//! runs without one.
 
 use crate::problem::Problem;
 use crate::request::Request;
@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Viewers at a time.
+/// Maximum number of concurrent live update streams.
 pub(crate) const VIEWERS_MAX: usize = 32;
-/// Pause between two looks.
+/// Time between two renderings of a page's live section.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// One viewer.
+/// The state of one live update stream.
 struct Viewer {
     shared: Arc<Shared>,
     request: Request,
@@ -30,18 +30,20 @@ struct Viewer {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Follows the page of `request`.
+/// Starts a stream of updates to the live section of the requested page.
 ///
 /// # Errors
-/// When there are too many viewers, or the page has nothing that lives.
+/// The stream limit is reached, or the page has no live section.
 pub(crate) async fn follow(shared: Arc<Shared>, request: Request) -> Result<Response, Problem> {
     let permit = Arc::clone(&shared.viewers).try_acquire_owned().map_err(|_| {
-        Problem::busy(format!("{VIEWERS_MAX} pages are being followed already"))
-            .next("reload the page to see it as it is then")
+        Problem::busy(format!(
+            "live updates are unavailable: the limit of {VIEWERS_MAX} live pages is reached"
+        ))
+        .next("reload the page to see current data")
     })?;
     let page = crate::pages::show(&shared, &request).await?;
     if page.live.is_none() {
-        return Err(Problem::not_found("nothing on this page changes by itself"));
+        return Err(Problem::not_found("this page has no live updates"));
     }
     let viewer = Viewer { shared, request, shown: String::new(), is_over: false, _permit: permit };
     let events = stream::unfold(viewer, Viewer::next);
@@ -51,12 +53,13 @@ pub(crate) async fn follow(shared: Arc<Shared>, request: Request) -> Result<Resp
 }
 
 impl Viewer {
-    /// The next event; none when the page is gone or the broker stops.
+    /// Waits for the next update event. Returns `None` after the page failed to render or when the
+    /// broker stops.
     async fn next(mut self) -> Option<(Result<Event, Infallible>, Viewer)> {
         if self.is_over {
             return None;
         }
-        // The page that it has is as old as this pause at most.
+        // Sleep first: the browser already has a recent rendering.
         tokio::select! {
             () = self.shared.stopping.cancelled() => return None,
             () = tokio::time::sleep(PAUSE) => {}
@@ -71,12 +74,13 @@ impl Viewer {
         Some((Ok(event), self))
     }
 
-    /// The living part as it is now, if it is not as it was.
+    /// Returns a `live` event with `markup` if it changed since the last event, otherwise a `same`
+    /// event.
     fn told(&mut self, markup: String) -> Event {
         if markup == self.shown {
             return Event::default().event("same").data("");
         }
-        // An event has no carriage returns; to a browser they are the same so.
+        // Server-sent events cannot carry carriage returns, so send the HTML entity instead.
         let event = Event::default().event("live").data(markup.replace('\r', "&#13;"));
         self.shown = markup;
         event

@@ -1,4 +1,4 @@
-//! What the pages read of the operations' documents. A field that is not here is not shown.
+//! The parts of the operations' JSON results that the pages use.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -88,7 +88,8 @@ pub(crate) struct Topic {
 }
 
 impl Topic {
-    /// Where its dead letters lie: what its intent or a subscription's policy says, or it.
+    /// Returns the name of this topic's dead-letter topic, taken from its intent or from a
+    /// subscription's failure policy. A dead-letter topic returns its own name.
     pub(crate) fn dead_letters(&self) -> Option<String> {
         if self.topic.ends_with("-dlq") {
             return Some(self.topic.clone());
@@ -98,7 +99,7 @@ impl Topic {
         of_intent.or_else(|| policies().find_map(|policy| policy.dead_letter_topic.clone()))
     }
 
-    /// Whether its messages are kept at all.
+    /// Checks whether the topic stores its messages (reliable delivery).
     pub(crate) fn is_kept(&self) -> bool {
         self.delivery == "Reliable"
     }
@@ -296,13 +297,14 @@ pub(crate) struct Field {
 }
 
 impl Partition {
-    /// How many it keeps.
+    /// Returns the number of messages stored in the partition, excluding gaps in its offsets.
     pub(crate) fn messages(&self) -> u64 {
         let left_out = |[first, end]: &[u64; 2]| end.saturating_sub(self.start_offset.max(*first));
         (self.next_offset - self.start_offset).saturating_sub(self.gaps.iter().map(left_out).sum())
     }
 
-    /// Where the messages end that are below `end`.
+    /// Moves the exclusive end offset `end` back to the start of the offset gap that it falls in,
+    /// if any. The result is at least the partition's first offset.
     pub(crate) fn before_gap(&self, end: u64) -> u64 {
         let past = |end, [first, last]: &[u64; 2]| {
             if (*first..=*last).contains(&end) { *first } else { end }
@@ -445,7 +447,7 @@ pub(crate) struct Binding {
     pub(crate) resource_name: String,
 }
 
-/// `tasks list` and `tasks tree`.
+/// The result of `tasks list` and `tasks tree`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Tasks {
     pub(crate) tasks: Vec<Task>,

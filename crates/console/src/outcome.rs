@@ -1,29 +1,27 @@
-//! What became of a form, kept for the page that the browser is sent to, so that loading it again
-//! does nothing twice.
-//!
-//! Law: bounded; the oldest is forgotten.
+//! Stores the results of recent form submissions for the page that the browser is redirected to, so
+//! that reloading that page does not repeat the operation (Post/Redirect/Get).
 
 use danube_ops::Reply;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// What a page is asked for with, to tell the outcome that led to it.
+/// The query parameter that identifies the form result to show on a page.
 pub(crate) const OUTCOME: &str = "outcome";
-/// Outcomes that are kept.
+/// Maximum number of form results stored. The oldest is evicted first.
 const OUTCOMES_MAX: usize = 256;
 
-/// What an operation answered to one form.
+/// The result of one submitted form.
 #[derive(Debug, Clone)]
 pub(crate) struct Outcome {
-    /// The line that does the same.
+    /// The `danube ctl` command that is equivalent to the form.
     pub(crate) line: String,
-    /// Where to go on.
+    /// Path of the page that the user continues to.
     pub(crate) then: Option<String>,
     pub(crate) reply: Reply,
 }
 
-/// The last outcomes, by number. Each is for whoever sent the form.
+/// Recent form results by id. A result is visible only with the auth token that submitted the form.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outcomes {
     token: Option<String>,
@@ -33,17 +31,17 @@ pub(crate) struct Outcomes {
 #[derive(Debug, Default)]
 struct Kept {
     last: u64,
-    /// With the token that they were asked for with.
+    /// Entries of (id, auth token of the submitter, result), oldest first.
     outcomes: VecDeque<(u64, Option<String>, Outcome)>,
 }
 
 impl Outcomes {
-    /// Those of whom `token` names.
+    /// Returns a view of the stored results for the user with this auth token.
     pub(crate) fn of(&self, token: Option<&str>) -> Outcomes {
         Outcomes { token: token.map(str::to_owned), kept: Arc::clone(&self.kept) }
     }
 
-    /// Keeps an outcome; the number that finds it.
+    /// Stores a form result and returns its id.
     pub(crate) fn keep(&self, outcome: Outcome) -> u64 {
         let mut kept = self.kept.lock();
         kept.last += 1;

@@ -1,6 +1,5 @@
-//! A message's body as people read it: JSON laid out, text as it is, anything else as bytes.
-//!
-//! Law: it is text to the browser, whatever is in it; and what is long is cut where that is said.
+//! Formats a message payload for display as indented JSON, text or a hex dump. Output is always
+//! escaped, and truncation is marked.
 
 use crate::model::Message;
 use base64::Engine as _;
@@ -9,23 +8,23 @@ use maud::{Markup, html};
 use serde_json::Value;
 use std::fmt::Write as _;
 
-/// Characters that a list shows of a body.
+/// Maximum number of payload characters shown in a list.
 const SHORT_LEN_MAX: usize = 160;
-/// Bytes that a page shows of a body.
+/// Maximum number of payload bytes shown on a message's page.
 const LONG_LEN_MAX: usize = 64 << 10;
-/// Levels that are set in; what nests deeper stays at this one.
+/// Maximum indentation depth for JSON. Deeper levels are not indented further.
 const DEPTH_MAX: usize = 40;
-/// Bytes of one line of a dump.
+/// Bytes per line of a hex dump.
 const DUMP_LINE_LEN: usize = 16;
 
-/// How a body was read.
+/// A message payload, classified by how it is displayed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Body {
-    /// As JSON, or by the message's schema as that.
+    /// JSON text, or a payload that was decoded to JSON with its schema.
     Json(String),
-    /// As UTF-8.
+    /// UTF-8 text.
     Text(String),
-    /// Not at all.
+    /// Binary data that could not be decoded.
     Bytes(Vec<u8>),
 }
 
@@ -44,7 +43,7 @@ impl Body {
         }
     }
 
-    /// On one line, cut short.
+    /// Returns a truncated one-line preview of the payload.
     pub(crate) fn short(&self) -> String {
         let line = match self {
             Body::Json(text) | Body::Text(text) => danube_ops::view::one_line(text),
@@ -56,7 +55,7 @@ impl Body {
         cut(&line, SHORT_LEN_MAX)
     }
 
-    /// In full, or as much as a page bears.
+    /// Renders the payload in full, up to the size limit of a page.
     pub(crate) fn whole(&self) -> Markup {
         let (text, len) = match self {
             Body::Json(text) => (lay_out(cut_at(text, LONG_LEN_MAX)), text.len()),
@@ -70,18 +69,19 @@ impl Body {
             @else if matches!(self, Body::Bytes(_)) { pre.dump tabindex="0" { (text) } }
             @else { pre.payload tabindex="0" { (cut(&text, LONG_LEN_MAX)) } }
             @if len > LONG_LEN_MAX {
-                p.quiet { "It is longer; this is its beginning. " code { "danube ctl topics peek" } " prints all of it." }
+                p.quiet { "The payload is truncated. " code { "danube ctl topics peek" } " prints all of it." }
             }
         }
     }
 }
 
-/// The beginning of a text, at most so many bytes.
+/// Returns at most `len_max` bytes from the start of `text`, ending on a character boundary.
 fn cut_at(text: &str, len_max: usize) -> &str {
     &text[..text.floor_char_boundary(len_max)]
 }
 
-/// JSON with a line per member; every word of it stays as it was written, in its order.
+/// Pretty-prints JSON with one member per line, preserving key order and the spelling of every
+/// value.
 pub(crate) fn lay_out(json: &str) -> String {
     let (mut out, mut depth) = (String::with_capacity(json.len() * 2), 0_usize);
     let (mut in_text, mut is_escaped) = (false, false);
@@ -136,14 +136,14 @@ fn cut(text: &str, len_max: usize) -> String {
     }
 }
 
-/// Offsets, bytes in hexadecimal, and the letters among them.
+/// Formats `bytes` as a hex dump with offsets and an ASCII column.
 fn dump(bytes: &[u8]) -> String {
     let mut text = String::new();
     for (index, line) in bytes.chunks(DUMP_LINE_LEN).enumerate() {
         let hex: Vec<String> = line.iter().map(|byte| format!("{byte:02x}")).collect();
         let letter = |byte: &u8| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' };
         let letters: String = line.iter().map(letter).collect();
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(text, "{:06x}  {:<47}  {letters}", index * DUMP_LINE_LEN, hex.join(" "));
     }
     text
@@ -173,7 +173,7 @@ mod tests {
     fn a_body_is_read_as_what_it_is() {
         let body = |text: &str, encoding| Body::of(&message(Value::from(text), encoding));
         assert_eq!(body("{\"a\":1}", "text"), Body::Json("{\"a\":1}".into()));
-        assert_eq!(body("12", "text"), Body::Text("12".into()), "a number is text enough");
+        assert_eq!(body("12", "text"), Body::Text("12".into()), "a bare number is shown as text");
         assert_eq!(body("/wBB", "base64"), Body::Bytes(vec![0xff, 0, 0x41]));
         assert_eq!(body("?", "base64"), Body::Text("?".into()));
         let decoded = Body::of(&message(serde_json::json!({"id": 7}), "avro"));

@@ -1,15 +1,15 @@
-//! What went wrong, as a page: one clear sentence, and what to do next.
+//! The console's error type: an HTTP status, a message and a suggested remedy.
 
 use axum::http::StatusCode;
 use danube_ops::{ErrorKind, OpError};
 
-/// Why a page cannot be shown or a form was not done.
+/// An error that prevents a page from being rendered or a form from being processed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
     pub(crate) status: StatusCode,
-    /// What failed, on what, and why.
+    /// The error message: the event, the object and the cause.
     pub(crate) message: String,
-    /// What to do next.
+    /// A suggested remedy, shown below the error message.
     pub(crate) next: Option<String>,
 }
 
@@ -34,25 +34,25 @@ impl Problem {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
-    /// A defect of ours.
+    /// Creates an error with HTTP status 500, for a bug in the console.
     pub(crate) fn internal(message: impl Into<String>) -> Problem {
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
 
-    /// Adds what to do next.
+    /// Adds a suggested remedy to the error.
     pub(crate) fn next(self, next: impl Into<String>) -> Problem {
         Problem { next: Some(next.into()), ..self }
     }
 
-    /// The heading of its page.
+    /// Returns the heading of the error page.
     pub(crate) fn title(&self) -> &'static str {
         match self.status {
             StatusCode::NOT_FOUND => "Not found",
-            StatusCode::FORBIDDEN => "Refused",
+            StatusCode::FORBIDDEN => "Forbidden",
             StatusCode::UNAUTHORIZED => "Sign in",
-            StatusCode::BAD_REQUEST => "That cannot be",
-            StatusCode::SERVICE_UNAVAILABLE => "Not now",
-            StatusCode::CONFLICT => "The broker said no",
+            StatusCode::BAD_REQUEST => "Invalid request",
+            StatusCode::SERVICE_UNAVAILABLE => "Unavailable",
+            StatusCode::CONFLICT => "Rejected by the broker",
             _ => "Something went wrong",
         }
     }
@@ -67,7 +67,7 @@ impl From<OpError> for Problem {
             ErrorKind::Usage => StatusCode::BAD_REQUEST,
             ErrorKind::Unreachable => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let look = || "look for it among all topics; it may have been deleted meanwhile".to_owned();
+        let look = || "check the topic list; it may have been deleted".to_owned();
         let next = error.help.or_else(|| error.not_found.then(look));
         Problem { status, message: error.message, next }
     }

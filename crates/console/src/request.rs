@@ -1,22 +1,21 @@
-//! A request as the pages see it: the parts of its path, its query, its form, its headers.
-//!
-//! Law: everything in here came from outside; a value is used as text, or parsed where it is used.
+//! The parsed HTTP request that pages receive, and helpers that build console URLs. All values in a
+//! request are untrusted.
 
 use axum::http::HeaderMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// What stands in a part of a path as it is.
+/// The characters that are percent-encoded in a path segment.
 const PART: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// Names and values, in order.
+/// Ordered name-value pairs from a query string or a form.
 pub(crate) type Pairs = Vec<(String, String)>;
 
-/// One request.
+/// A parsed HTTP request to the console.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Request {
-    /// As it was sent, with its query.
+    /// The path and query string as the browser sent them.
     pub(crate) target: String,
-    /// The path's parts, decoded, without empty ones.
+    /// The decoded, non-empty segments of the path.
     pub(crate) parts: Vec<String>,
     pub(crate) query: Pairs,
     pub(crate) form: Pairs,
@@ -24,7 +23,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// A request for `path` with a query as browsers send it.
+    /// Parses a URL path and its query string.
     pub(crate) fn new(path: &str, query: Option<&str>) -> Request {
         let parts = path.split('/').filter(|part| !part.is_empty());
         Request {
@@ -35,12 +34,12 @@ impl Request {
         }
     }
 
-    /// The first value of that name in the query; empty ones count as absent.
+    /// Returns the first query parameter called `name`. An empty value counts as absent.
     pub(crate) fn query(&self, name: &str) -> Option<&str> {
         find(&self.query, name)
     }
 
-    /// The first value of that name in the form; empty ones count as absent.
+    /// Returns the first form field called `name`. An empty value counts as absent.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         find(&self.form, name)
     }
@@ -49,7 +48,6 @@ impl Request {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
-    /// A cookie's value.
     pub(crate) fn cookie(&self, name: &str) -> Option<&str> {
         let cookies = self.header("cookie")?.split(';');
         cookies
@@ -64,15 +62,14 @@ fn find<'a>(pairs: &'a Pairs, name: &str) -> Option<&'a str> {
     found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
 }
 
-/// What a browser sends as a query or a form. Line ends are what they were before it made CR LF of
-/// them.
+/// Parses a URL-encoded query or form body, converting the browser's CR LF line endings back to LF.
 pub(crate) fn pairs(encoded: &[u8]) -> Pairs {
     form_urlencoded::parse(encoded)
         .map(|(name, value)| (name.into_owned(), value.replace("\r\n", "\n")))
         .collect()
 }
 
-/// A path of these parts.
+/// Builds a URL path by percent-encoding and joining `parts`.
 pub(crate) fn path(parts: &[&str]) -> String {
     parts.iter().map(|part| format!("/{}", encode_part(part))).collect()
 }
@@ -93,8 +90,9 @@ fn decode_part(part: &str) -> String {
     }
 }
 
-/// The page of a topic, and what is below it. What follows the namespace is one part of the path, its
-/// slashes encoded: the topic `/a/b/messages` is not the page of the messages of `/a/b`.
+/// Returns the path of a topic's page, followed by the segments `below`. The name after the
+/// namespace is one segment with its slashes encoded, so that the topic `/a/b/messages` is distinct
+/// from the Messages page of `/a/b`.
 pub(crate) fn topic_path(topic: &str, below: &[&str]) -> String {
     let mut parts = vec!["topics"];
     parts.extend(topic.trim_start_matches('/').splitn(2, '/'));
@@ -102,7 +100,7 @@ pub(crate) fn topic_path(topic: &str, below: &[&str]) -> String {
     path(&parts)
 }
 
-/// A path with a query.
+/// Appends `pairs` to `path` as a query string.
 pub(crate) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(pairs);
@@ -112,14 +110,14 @@ pub(crate) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
     }
 }
 
-/// A path, which may have a query, with one pair more.
+/// Adds one query parameter to a URL that may already have a query string.
 pub(crate) fn with_more(target: &str, name: &str, value: &str) -> String {
     let joint = if target.contains('?') { '&' } else { '?' };
     let pair = with_query("", &[(name, value)]);
     format!("{target}{joint}{}", pair.trim_start_matches('?'))
 }
 
-/// `target`, if it is a page of ours rather than another site's.
+/// Returns `target` only if it is a path on this site, to prevent open redirects.
 pub(crate) fn local(target: Option<&str>) -> Option<&str> {
     let is_local = |target: &&str| {
         target.starts_with('/')

@@ -1,8 +1,7 @@
-//! From HTTP to pages and back: the routes, the checks that every request passes, the headers that
-//! every answer has.
+//! The console's HTTP router: authenticates the user, dispatches requests, and renders errors.
 //!
-//! Law: no answer leaves without the headers that keep a page to itself: nothing inline, nothing
-//! from elsewhere, in nobody's frame, kept in no cache.
+//! Invariant: every response has the security headers, which forbid inline code, external resources
+//! and framing. Pages are never cached.
 
 use crate::access::{Access, Token, check_form};
 use crate::act::{self, Done};
@@ -26,32 +25,33 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// What a page may load and do: its own style, script and forms.
+/// The Content Security Policy. Pages may load resources from, and submit forms to, only their own
+/// origin.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; \
                       connect-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
-/// What a console is made with.
+/// Options for [`Console::new`].
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The broker, which is in the same process.
+    /// The gRPC channel to the broker in the same process.
     pub broker: Channel,
-    /// Whether the broker wants to know who asks.
+    /// Whether the broker requires authentication, in which case users must sign in.
     pub signs_in: bool,
-    /// How much it may do.
+    /// Whether the console is read-write, read-only or off.
     pub access: Access,
-    /// Cancelled when the broker begins to stop.
+    /// Cancelled when the broker begins to shut down, which ends the live update streams.
     pub stopping: CancellationToken,
 }
 
-/// The console of one broker.
+/// The web console of one broker.
 #[derive(Debug)]
 pub struct Console {
     shared: Arc<Shared>,
 }
 
 impl Console {
-    /// A console; it asks nothing before somebody looks.
+    /// Creates a console. It sends no requests to the broker until a page is requested.
     pub fn new(options: Options) -> Console {
         let shared = Shared {
             admin: Admin::new(options.broker.clone(), None),
@@ -67,7 +67,8 @@ impl Console {
         Console { shared: Arc::new(shared) }
     }
 
-    /// Its routes: everything that nobody else at the address answers. None where it is off.
+    /// Returns a router that handles every path that has no other route. The router is empty if the
+    /// console is off.
     pub fn router(&self) -> Router {
         match self.shared.access {
             Access::Off => Router::new(),
@@ -78,7 +79,7 @@ impl Console {
     }
 }
 
-/// An answer without a network, for tests.
+/// Handles a request without a network connection, for tests.
 #[cfg(test)]
 pub(crate) async fn answer_to(
     console: &Console,
@@ -99,7 +100,7 @@ async fn answer(
 ) -> Response {
     let mut request = Request::new(uri.path(), uri.query());
     request.headers = headers;
-    // HTTP/2 has the host in the address.
+    // HTTP/2 sends the host in the URI authority instead of a `Host` header.
     if let Some(Ok(host)) = uri.authority().map(|host| host.as_str().try_into()) {
         request.headers.insert(header::HOST, host);
     }
@@ -115,11 +116,11 @@ async fn answer(
         }
         _ => Err(Problem {
             status: StatusCode::METHOD_NOT_ALLOWED,
-            ..Problem::invalid(format!("{method} means nothing to this console"))
+            ..Problem::invalid(format!("the console does not support the HTTP method {method}"))
         }),
     }
     .unwrap_or_else(|problem| {
-        // Who was let in before has to show a new token; so does who never was.
+        // The token is missing or no longer valid, so ask the user to sign in.
         if problem.status == StatusCode::UNAUTHORIZED && method == Method::GET {
             return sign_in::first(&request);
         }
@@ -144,7 +145,7 @@ async fn answer(
 async fn get(shared: &Arc<Shared>, request: &Request) -> Result<Response, Problem> {
     match request.parts.split_first() {
         Some((first, [name])) if first == "assets" => {
-            crate::assets::find(name).ok_or_else(|| Problem::not_found("there is no such file"))
+            crate::assets::find(name).ok_or_else(|| Problem::not_found("file not found"))
         }
         Some((first, rest)) if first == "live" => {
             let target = request.target.strip_prefix("/live").unwrap_or_default().to_owned();
@@ -181,7 +182,7 @@ async fn post(shared: &Arc<Shared>, request: &Request) -> Result<Response, Probl
     })
 }
 
-/// Remembers the theme, in the browser.
+/// Stores the selected theme in a cookie and redirects back.
 fn theme(shared: &Shared, request: &Request) -> Result<Response, Problem> {
     check_form(request, &shared.token)?;
     let wanted = request.field("theme").unwrap_or_default();

@@ -2,17 +2,17 @@
 
 use crate::request::Request;
 
-/// The cookie with the token.
+/// Name of the cookie that holds the user's auth token.
 pub(crate) const TOKEN: &str = "danube-token";
-/// The cookie with whom the token names, for people to read.
+/// Name of the cookie that holds the user's principal name, for display only.
 pub(crate) const NAME: &str = "danube-name";
 
-/// The token of whoever sent `request`.
+/// Returns the auth token from the request's cookie.
 pub(crate) fn token(request: &Request) -> Option<&str> {
     request.cookie(TOKEN).filter(|token| !token.is_empty())
 }
 
-/// Whom the token names.
+/// Returns the display name of the signed-in user from the request's cookie.
 pub(crate) fn name(request: &Request) -> Option<&str> {
     request.cookie(NAME).filter(|name| !name.is_empty())
 }

@@ -1,9 +1,8 @@
-//! Signing in: the browser keeps the token, and every page asks the broker with it.
+//! Sign-in and sign-out. The browser keeps the user's token in an `HttpOnly`, `SameSite=Strict`
+//! cookie.
 //!
-//! The console has no users and no rights of its own. What somebody sees and does here is what the broker
-//! allows their token, from one click to the next; who leaves takes the token along.
-//!
-//! Law: the token is in a cookie that no script can read and no other site can have sent, and nowhere else.
+//! The console has no accounts or permissions of its own. It passes the token with every operation,
+//! and the broker authorizes each one.
 
 use crate::access::check_form;
 use crate::admin::Answer;
@@ -18,29 +17,30 @@ use maud::html;
 use serde::Deserialize;
 use serde_json::json;
 
-/// Longest token that is kept: browsers take no larger cookies.
+/// Maximum token length in bytes. Browsers do not accept much larger cookies.
 const TOKEN_LEN_MAX: usize = 3_800;
-/// Where one signs in.
+/// URL path of the sign-in page.
 pub(crate) const PATH: &str = "/sign-in";
 
-/// Who the broker says that it is.
+/// The result of `security whoami`.
 #[derive(Deserialize)]
 struct Identity {
     principal: Option<String>,
 }
 
-/// To the page where one signs in, and back afterwards.
+/// Redirects to the sign-in page, which returns the user to the requested page afterwards.
 pub(crate) fn first(request: &Request) -> Response {
     Redirect::to(&with_query(PATH, &[("then", &request.target)])).into_response()
 }
 
-/// That page; `problem` is why the last token was not taken.
+/// Builds the sign-in page. `problem` is the reason why the previous token was rejected, if any.
 pub(crate) fn page(shared: &Shared, request: &Request, problem: Option<&Problem>) -> Page {
     let then = local(request.query("then").or(request.field("then"))).unwrap_or("/");
     let body = html! {
         @if let Some(problem) = problem { (layout::refusal(problem)) }
         p.lead {
-            "This broker wants to know who asks. Paste a token; you will see and do here what it allows."
+            "This broker requires authentication. Paste a token; its permissions determine \
+             what you can see and do."
         }
         form method="post" action=(PATH) {
             (crate::form::token(shared))
@@ -52,29 +52,29 @@ pub(crate) fn page(shared: &Shared, request: &Request, problem: Option<&Problem>
             }
             div.actions { button.action type="submit" { "Sign in" } }
         }
-        h2 { "Where to get one" }
+        h2 { "Getting a token" }
         ul {
-            li { "The first administrator's is in a file of the broker's machine: "
+            li { "The first administrator's token is in a file on the broker's machine: "
                 code { "<data-dir>/tls/bootstrap_admin.token" } }
-            li { "An administrator makes others: "
+            li { "An administrator can issue more tokens: "
                 code { "danube ctl security tokens issue --subject ann --type user" } }
         }
     };
     Page { title: "Sign in".to_owned(), body, ..Page::default() }
 }
 
-/// Takes a token, if the broker does.
+/// Verifies the submitted token with the broker, sets the session cookies and redirects.
 ///
 /// # Errors
-/// Why not.
+/// The form fails the CSRF check, or the token is malformed or rejected by the broker.
 pub(crate) async fn enter(shared: &Shared, request: &Request) -> Result<Response, Problem> {
     check_form(request, &shared.token)?;
     let token = request.field("caller").unwrap_or_default().trim();
     let token = token.trim_start_matches("Bearer ").trim();
     let is_one = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     if token.is_empty() || token.len() > TOKEN_LEN_MAX || !is_one {
-        return Err(Problem::invalid("that is no token")
-            .next("copy the whole line, which begins with `ey`, and nothing else"));
+        return Err(Problem::invalid("the value entered is not a valid token")
+            .next("paste only the token, which is one line that begins with `ey`"));
     }
     let caller = shared.of(Some(token));
     let Answer { data, .. } =
@@ -85,10 +85,10 @@ pub(crate) async fn enter(shared: &Shared, request: &Request) -> Result<Response
     Ok((headers(cookies), Redirect::to(then)).into_response())
 }
 
-/// Forgets the token.
+/// Clears the session cookies and redirects to the sign-in page.
 ///
 /// # Errors
-/// When another page asks for it.
+/// The form fails the CSRF check.
 pub(crate) fn leave(shared: &Shared, request: &Request) -> Result<Response, Problem> {
     check_form(request, &shared.token)?;
     let gone = [TOKEN, NAME].map(|name| format!("{}; Max-Age=0", cookie(request, name, "")));
@@ -101,7 +101,7 @@ fn headers(cookies: [String; 2]) -> HeaderMap {
 }
 
 fn cookie(request: &Request, name: &str, value: &str) -> String {
-    // Where the page came over TLS, the cookie leaves over nothing else.
+    // If the page was loaded over TLS, restrict the cookie to TLS.
     let is_secure = request.header("origin").is_some_and(|origin| origin.starts_with("https://"));
     let secure = if is_secure { "; Secure" } else { "" };
     format!("{name}={value}; Path=/; SameSite=Strict; HttpOnly{secure}")

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// What all pages share, for one who looks at them.
+/// The console's shared state, with an operation client that uses the current user's credentials.
 #[derive(Debug, Clone)]
 pub(crate) struct Shared {
     pub(crate) admin: Admin,
@@ -24,7 +24,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The same for whom `token` names.
+    /// Returns a copy of the state that acts with the auth token `token`.
     pub(crate) fn of(&self, token: Option<&str>) -> Shared {
         let admin = Admin::new(self.broker.clone(), token);
         Shared { admin, outcomes: self.outcomes.of(token), ..self.clone() }

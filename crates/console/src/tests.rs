@@ -1,5 +1,4 @@
-//! The console without a browser and without a broker: what it refuses, what it escapes, what it
-//! says when there is nothing to show.
+//! Tests of the console without a browser or a broker: rejected requests, escaping and error pages.
 
 use crate::access::Access;
 use crate::admin::find;
@@ -13,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 const HOSTILE: &str = "<script>alert('x')</script>\"&";
 
-/// Nobody listens on this port: what asks the broker is told so.
+/// An address on which nothing listens, so every request to the broker fails.
 const NOBODY: &str = "127.0.0.1:1";
 
 fn console(access: Access) -> Console {
@@ -77,7 +76,9 @@ fn every_operation_that_a_page_names_is_in_the_list() {
     let mut count = 0;
     for source in sources {
         let calls = source.match_indices("((\"").map(|(at, _)| source.split_at(at + 3));
-        let asks = |before: &str| ["known", "read", ">"].iter().any(|end| before.ends_with(end));
+        let asks = |before: &str| {
+            ["expect_op", "known", "read", ">"].iter().any(|end| before.ends_with(end))
+        };
         for (_, rest) in calls.filter(|(before, _)| asks(&before[..before.len() - 3])) {
             let words: Vec<&str> = rest.splitn(4, '"').collect();
             let (noun, verb) = (words[0], words[2]);
@@ -140,8 +141,12 @@ async fn attack_36_a_form_of_somebody_else_does_nothing() {
         async move { ask(console, Method::POST, path, headers, &form).await }
     };
     for (headers, form, why) in [
-        (&[("host", NOBODY)][..], "arg.topic=/default/t".to_owned(), "gave out since it started"),
-        (&[("host", NOBODY)][..], format!("token={}&arg.topic=/d/t", "0".repeat(32)), "gave out"),
+        (
+            &[("host", NOBODY)][..],
+            "arg.topic=/default/t".to_owned(),
+            "CSRF token is missing or invalid",
+        ),
+        (&[("host", NOBODY)][..], format!("token={}&arg.topic=/d/t", "0".repeat(32)), "CSRF token"),
         (
             &[("host", NOBODY), ("origin", "http://evil.example")][..],
             form.clone(),
@@ -155,7 +160,7 @@ async fn attack_36_a_form_of_somebody_else_does_nothing() {
         assert_eq!(answer.status, StatusCode::FORBIDDEN, "{headers:?}");
         assert!(answer.text.contains(why), "{headers:?}: {}", answer.text);
     }
-    // One of ours is asked to confirm first, as it destroys.
+    // A valid form gets the confirmation page, because the operation is destructive.
     let ours =
         &[("host", NOBODY), ("origin", "http://127.0.0.1:1"), ("sec-fetch-site", "same-origin")];
     let answer = post(ours, form).await;
@@ -172,7 +177,7 @@ async fn a_read_only_console_offers_and_does_nothing() {
     let answer = ask(&console, Method::POST, "/operations/topics/create", &[], &form).await;
     assert_eq!(answer.status, StatusCode::FORBIDDEN);
     assert!(answer.text.contains("read-only"), "{}", answer.text);
-    // The theme is the reader's own.
+    // The theme can still be changed, because it is stored in the browser.
     let answer =
         ask(&console, Method::POST, "/theme", &[], &format!("{form}&theme=dark&then=/topics"))
             .await;
@@ -220,7 +225,7 @@ async fn a_broker_that_is_away_is_told_in_a_sentence() {
     let answer = get(&console(Access::On), "/").await;
     assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(answer.text.contains("The broker cannot be looked over"), "{}", answer.text);
-    assert!(answer.text.contains("<h1>Not now</h1>"), "{}", answer.text);
+    assert!(answer.text.contains("<h1>Unavailable</h1>"), "{}", answer.text);
 }
 
 #[test]

@@ -6,10 +6,11 @@
 use danube_ops::text::escape_lines;
 use maud::Markup;
 
-/// Longest text between two tags, in bytes, outside the elements that show a whole value.
+/// Maximum length in bytes of the text between two tags, except inside `<pre>` and `<textarea>`.
 const TEXT_LEN_MAX: usize = 8 << 10;
 
-/// Returns `markup` as HTML. Attributes and text areas are unchanged, since forms send them back.
+/// Converts `markup` to HTML with control characters escaped and long text truncated. Attributes
+/// and text areas are unchanged, because forms submit them again.
 pub(crate) fn html(markup: Markup) -> String {
     let source = markup.into_string();
     let mut html = String::with_capacity(source.len());

@@ -1,20 +1,18 @@
-//! Figures, times and the broker's words, as people read them.
-//!
-//! Law: nothing here is decided by colour, and a word of the broker that is not known is shown as
-//! it is.
+//! Formats numbers, times and the broker's status codes for display. A status is never conveyed by
+//! colour alone.
 
 use maud::{Markup, html};
 
-/// How much something wants to be looked at.
+/// The severity of a status shown in the console.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
-    /// As it should be.
+    /// The status is healthy.
     Good,
-    /// Under way; nobody has to do anything.
+    /// The status is informational and needs no action.
     Calm,
-    /// Somebody should look.
+    /// An operator should check the status.
     Warn,
-    /// Somebody has to do something.
+    /// An operator must act.
     Bad,
 }
 
@@ -38,197 +36,205 @@ impl Level {
     }
 }
 
-/// A state in a word, with a sign of its own beside its colour.
+/// Renders a status badge with a label, a colour and a symbol for its severity.
 pub(crate) fn chip(level: Level, word: &str) -> Markup {
     html! {
         span class=(level.class()) { span aria-hidden="true" { (level.sign()) } " " (word) }
     }
 }
 
-/// What a reason means: how urgent, in a word, and what can be done.
+/// The severity, label and advice shown for one of the broker's status codes.
 pub(crate) struct Reason {
     pub(crate) level: Level,
     pub(crate) word: &'static str,
     pub(crate) advice: &'static str,
 }
 
-/// By the word that programs know it by.
+/// Returns the severity, label and advice for a status code such as `key_blocked`.
 pub(crate) fn reason(code: &str) -> Reason {
     let (level, word, advice) = match code {
-        "drained" => (Level::Good, "Drained", "Nothing is waiting."),
+        "drained" => (Level::Good, "Drained", "No messages are waiting."),
         "key_blocked" => (
             Level::Bad,
             "Key blocked",
-            "A message failed for good, and the failure policy holds its key until somebody settles \
-             it; other keys go on. Send it to the dead letters to mend and replay it there, or let \
-             a consumer acknowledge it.",
+            "A message failed permanently, and the failure policy blocks its key until it is \
+             resolved. Other keys are still delivered. Move it to the dead-letter topic to \
+             edit and replay it, or let a consumer acknowledge it.",
         ),
         "blocked" => (
             Level::Bad,
             "Blocked",
-            "A message failed for good, and the failure policy holds everything behind it until \
-             somebody settles it. Send it to the dead letters to mend and replay it there, or move \
-             the cursor past it.",
+            "A message failed permanently, and the failure policy blocks all later messages \
+             until it is resolved. Move it to the dead-letter topic to edit and replay it, or \
+             move the cursor past it.",
         ),
         "dead_letter_failing" => (
             Level::Bad,
             "Dead letter not written",
-            "The message stays until its copy is safe. Mend what the last try says, such as the \
-             schema of the dead-letter topic, or choose another dead-letter topic.",
+            "The message is kept until its dead letter is stored. Fix the reported error, \
+             such as a schema mismatch on the dead-letter topic, or choose another \
+             dead-letter topic.",
         ),
         "no_consumer" => (
             Level::Warn,
             "No consumer",
-            "Messages are kept until one comes. Start a consumer with this subscription's name, or \
-             remove the subscription if nobody will come.",
+            "Messages are kept until a consumer connects. Start a consumer for this \
+             subscription, or remove the subscription if it is no longer needed.",
         ),
         "no_consumer_for_key" => (
             Level::Warn,
             "Key without consumer",
-            "Only consumers that are away want this key. They have five minutes to come back; \
-             then the message counts as wanted by nobody.",
+            "Only disconnected consumers have a filter that matches this key. If none \
+             reconnects within five minutes, the message is treated as matching no filter.",
         ),
         "window_full" => (
             Level::Warn,
-            "Window full",
-            "So many deliveries are out unacknowledged that no more may go. See below who holds \
-             them; add consumers, or allow more with another window.",
+            "In-flight limit reached",
+            "Too many messages are unacknowledged to deliver more. See below which consumers \
+             hold them. Add consumers or raise the limit.",
         ),
         "key_limited" => (
             Level::Calm,
-            "At its limits",
-            "Every key that has work runs as much as it may. The page Tasks says what each waits for.",
+            "Key limits reached",
+            "Every key with pending tasks is at its limit. The Tasks page shows what each \
+             task is waiting for.",
         ),
         "not_due" => (
             Level::Calm,
             "Nothing is due",
-            "What is left is to be delivered later, and goes by itself.",
+            "The remaining messages are delayed and will be delivered when they are due.",
         ),
         "parked" => (
             Level::Calm,
-            "Waits for a person",
-            "What is left is parked. Resume or cancel it on the page Tasks.",
+            "Parked",
+            "The remaining tasks are parked. Resume or cancel them on the Tasks page.",
         ),
         "deferred_full" => (
             Level::Warn,
-            "Too many delays",
-            "Later messages are read as these come due. Spread delayed work over more topics.",
+            "Too many delayed messages",
+            "Later messages are read only as the delayed ones become due. Spread delayed \
+             work over more topics.",
         ),
         "delayed_full" => (
             Level::Warn,
             "Too many retries",
-            "Nearly everything fails, so others are held back. See below what the consumers say; it \
-             goes on by itself as messages are due, or once they are acknowledged.",
+            "So many messages await a retry that new ones are held back. See the failure \
+             reasons below. Delivery resumes as retries become due or are acknowledged.",
         ),
         "consumers_full" => (
             Level::Warn,
             "Consumers too slow",
-            "Their connections are full. Add consumers, or look at why they read slowly.",
+            "The send buffers of all consumers are full. Add consumers, or find out why they \
+             read slowly.",
         ),
         "awaiting_drain" => (
             Level::Warn,
-            "Connection takes nothing",
-            "A consumer is connected and does not read. Restart it; its messages then go to others.",
+            "Consumer not reading",
+            "A consumer is connected but does not read from its connection. Restart it; its \
+             messages are then redelivered to other consumers.",
         ),
         "rate_limited" => {
-            (Level::Calm, "Rate limited", "It goes on by itself, as fast as the limit allows.")
+            (Level::Calm, "Rate limited", "Delivery continues as fast as the rate limit allows.")
         }
-        "dead_lettering" => (Level::Calm, "Writing a dead letter", "It goes on by itself."),
+        "dead_lettering" => (Level::Calm, "Writing a dead letter", "No action is needed."),
         "awaiting_retry" => (
             Level::Calm,
-            "Waiting to try again",
-            "The message failed and comes again by itself. See below what the consumer said.",
+            "Awaiting retry",
+            "A message failed and will be redelivered automatically. See the failure reason \
+             below.",
         ),
         "awaiting_ack" => {
-            (Level::Calm, "With a consumer", "A consumer works on the first unfinished message.")
+            (Level::Calm, "In flight", "A consumer is processing the first unacknowledged message.")
         }
         "failing" => (
             Level::Warn,
             "Keeps failing",
-            "A message comes back time after time. See what the consumer says of it.",
+            "A message has been redelivered repeatedly. See the failure reason that the \
+             consumer gave.",
         ),
-        "fetching" => (Level::Calm, "Reading", "It goes on by itself."),
+        "fetching" => (Level::Calm, "Reading", "No action is needed."),
         "read_failing" => (
             Level::Bad,
             "Log not readable",
-            "The broker tries again by itself; its log says what the system said.",
+            "The broker retries automatically. Its log output has the I/O error.",
         ),
         "log_failing" => (
             Level::Bad,
-            "Log fails",
-            "No message and no ack is taken. Mend the disk or make room; it goes on by itself.",
+            "Log writes failing",
+            "Publishes and acks are rejected. Repair the disk or free some space; the broker \
+             then recovers automatically.",
         ),
         "disk_full" => (
             Level::Bad,
             "Disk full",
-            "Make room: shorten retention, delete topics, or give the disk more.",
+            "Free some space: shorten retention, delete topics, or enlarge the disk.",
         ),
         "damaged" => (
             Level::Bad,
             "Damaged",
-            "The topic is out of service. Stop the broker and run `danube doctor` on its data \
+            "The topic is unavailable. Stop the broker and run `danube doctor` on its data \
              directory.",
         ),
         "stalled" => (
             Level::Bad,
             "Stalled",
-            "This is a defect of the broker: unload the topic to start it again, and report it.",
+            "This is a bug in the broker. Unload the topic to restart it, and report the bug.",
         ),
         "dead_letters" => {
-            (Level::Warn, "Dead letters", "Read why they failed, mend them, and replay them.")
+            (Level::Warn, "Dead letters", "Check why they failed, then edit and replay them.")
         }
-        "" => (Level::Calm, "Live only", "Messages go to whoever listens; none is kept."),
-        _ => (Level::Calm, "Under way", ""),
+        "" => (Level::Calm, "Live only", "Messages go to connected consumers and are not stored."),
+        _ => (Level::Calm, "In progress", ""),
     };
     Reason { level, word, advice }
 }
 
-/// An intent in a word or two.
+/// Returns the display name of a topic intent.
 pub(crate) fn purpose(name: &str) -> &str {
     match name {
-        "realtime" => "Live values",
-        "event_stream" => "Events",
-        "task_queue" => "Jobs",
-        "audit_log" => "Record without gaps",
+        "realtime" => "Real-time",
+        "event_stream" => "Event stream",
+        "task_queue" => "Task queue",
+        "audit_log" => "Audit log",
         other => other,
     }
 }
 
-/// What an intent is for.
+/// Returns a one-sentence description of a topic intent.
 pub(crate) fn intent(name: &str) -> &'static str {
     match name {
-        "realtime" => "Only now matters: live metrics and heartbeats.",
-        "event_stream" => "An event bus: every subscription gets every event, at least once.",
-        "task_queue" => "A work queue: each task is done, or lands in the dead letters.",
-        "audit_log" => "A ledger: nothing is ever skipped; what cannot be handled blocks.",
+        "realtime" => "Only the latest values matter, as with live metrics and heartbeats.",
+        "event_stream" => "Every subscription gets every event at least once.",
+        "task_queue" => "Each task is either completed or dead-lettered.",
+        "audit_log" => "No message is skipped; one that keeps failing blocks delivery.",
         _ => "",
     }
 }
 
-/// What an acknowledged publish survives, in few words.
+/// Describes the durability of an acknowledged publish in a few words.
 pub(crate) fn survives(delivery: &str, wal_sync_mode: &str, persistence: &str) -> &'static str {
     match (delivery, wal_sync_mode, persistence) {
-        ("NonReliable", ..) => "kept nowhere",
+        ("NonReliable", ..) => "not stored",
         (.., "tier") => "survives the loss of a machine",
-        (_, "async", _) => "written soon",
+        (_, "async", _) => "is written asynchronously",
         (_, "os_cache_flush", _) => "survives a broker crash",
         (_, "fsync_batch", _) => "survives a power loss",
         _ => "",
     }
 }
 
-/// How a subscription shares messages.
+/// Describes how a subscription type distributes messages among its consumers.
 pub(crate) fn sharing(kind: &str) -> &'static str {
     match kind {
-        "exclusive" => "one consumer gets all",
-        "failover" => "one consumer gets all, others stand by",
-        "shared" => "consumers take turns",
+        "exclusive" => "one consumer gets all messages",
+        "failover" => "one consumer gets all messages, and the others are on standby",
+        "shared" => "messages are distributed among the consumers",
         "key_shared" => "each key goes to one consumer, in order",
         _ => "",
     }
 }
 
-/// `12,345`.
+/// Formats a number with thousands separators: `12,345`.
 pub(crate) fn number(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3);
@@ -241,22 +247,22 @@ pub(crate) fn number(value: u64) -> String {
     text
 }
 
-/// `one thing`, `2 things`.
+/// Formats a count with a singular or plural noun: `1 topic`, `2 topics`.
 pub(crate) fn count(value: u64, one: &str, many: &str) -> String {
     format!("{} {}", number(value), if value == 1 { one } else { many })
 }
 
-/// `12.3/s`.
+/// Formats a rate per second: `12.3/s`.
 pub(crate) fn rate(per_s: f64) -> String {
     match per_s {
         per_s if per_s < 0.05 => "0/s".to_owned(),
         per_s if per_s < 100.0 => format!("{}/s", (per_s * 10.0).round() / 10.0),
-        // A rate is far below what a u64 holds.
+        // Rates fit in a `u64`.
         per_s => format!("{}/s", number(per_s.round() as u64)),
     }
 }
 
-/// `1.5 MiB`.
+/// Formats a size in binary units: `1.5 MiB`.
 pub(crate) fn bytes(value: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let (mut scaled, mut unit) = (value as f64, 0);
@@ -269,7 +275,7 @@ pub(crate) fn bytes(value: u64) -> String {
     }
 }
 
-/// `3 s`, `4 min 5 s`, `2 h 3 min`, `3 d 4 h`.
+/// Formats a duration given in milliseconds: `3 s`, `4 min 5 s`, `2 h 3 min`, `3 d 4 h`.
 pub(crate) fn span(ms: u64) -> String {
     let seconds = ms / 1_000;
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
@@ -281,34 +287,34 @@ pub(crate) fn span(ms: u64) -> String {
     }
 }
 
-/// `2026-11-30 12:03:05 UTC`, exact in its title.
+/// Renders a timestamp as `2026-11-30 12:03:05 UTC`, with the exact time as a tooltip.
 pub(crate) fn time(ms: u64) -> Markup {
     let exact = danube_ops::view::time(ms);
     let short = exact.split('.').next().unwrap_or(&exact).replace('T', " ");
     html! { time datetime=(exact) title=(exact) { (short.trim_end_matches('Z')) " UTC" } }
 }
 
-/// `2026-11-30 12:03:05`, under a heading that says it is UTC.
+/// Renders a timestamp as `2026-11-30 12:03:05`, for columns whose heading already says UTC.
 pub(crate) fn moment(ms: u64) -> Markup {
     let exact = danube_ops::view::time(ms);
     let short = exact.get(..19).unwrap_or(&exact).replace('T', " ");
     html! { time datetime=(exact) title=(exact) { (short) } }
 }
 
-/// `12:03:05 UTC`, exact in its title.
+/// Renders the time of day as `12:03:05 UTC`, with the exact time as a tooltip.
 pub(crate) fn clock(ms: u64) -> Markup {
     let exact = danube_ops::view::time(ms);
     let short = exact.get(11..19).unwrap_or(&exact).to_owned();
     html! { time datetime=(exact) title=(exact) { (short) " UTC" } }
 }
 
-/// With a capital letter and a full stop, as a sentence on a page has them.
+/// Capitalizes `text` and adds a full stop unless it already ends with punctuation.
 pub(crate) fn sentence(text: &str) -> String {
     let end = if text.ends_with(['.', '!', '?', '…', ':']) { "" } else { "." };
     format!("{}{end}", capital(text))
 }
 
-/// With a capital letter.
+/// Capitalizes the first character of `text`.
 pub(crate) fn capital(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();

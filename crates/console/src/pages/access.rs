@@ -1,4 +1,4 @@
-//! Who may do what, and on what.
+//! The Access page: roles, role bindings and tokens.
 
 use crate::admin::{Answer, known};
 use crate::form::{self, button};
@@ -24,18 +24,19 @@ pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
     let body = html! {
         @if own.data.principal.is_none() {
             div.notice.warn { p {
-                strong { "This broker asks nobody for a token." }
-                " Whoever reaches it may do everything; what stands here counts once it is started with "
+                strong { "Authentication is off." }
+                " Every client has full access. These roles and bindings apply once the \
+                 broker is started with "
                 code { "--auth-mode auto-tls" } " or " code { "tls" } "."
             } }
         }
         (search(who, on))
         @if bindings.is_empty() {
-            p.notice { @if who.or(on).is_some() { "No binding is like that, so nothing is allowed by one." } @else { "Nobody has a role yet." } }
+            p.notice { @if who.or(on).is_some() { "No role bindings match this search." } @else { "There are no role bindings yet." } }
         } @else { (table(shared, &bindings, &roles.data)) }
         div.actions {
-            (form::link(known(("security bindings", "create")), &[("principal_name", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Give somebody a role"))
-            (form::link(known(("security", "check")), &[("principal", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "May somebody do something?"))
+            (form::link(known(("security bindings", "create")), &[("principal_name", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Grant a role"))
+            (form::link(known(("security", "check")), &[("principal", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Check a permission"))
             (form::link(known(("security tokens", "issue")), &[], HERE, "Issue a token"))
             (form::link(known(("security tokens", "revoke")), &[], HERE, "Revoke tokens …"))
         }
@@ -55,7 +56,7 @@ pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
 fn search(who: Option<&str>, on: Option<&str>) -> Markup {
     html! {
         form.search method="get" action=(HERE) {
-            div { label for="who" { "Who" } input #who type="search" name="who" value=[who] placeholder="ann" autocomplete="off" spellcheck="false"; }
+            div { label for="who" { "Principal" } input #who type="search" name="who" value=[who] placeholder="ann" autocomplete="off" spellcheck="false"; }
             div { label for="on" { "Topic or namespace" } input #on type="search" name="on" value=[on] placeholder="/agents/tasks" autocomplete="off" spellcheck="false"; }
             button.action type="submit" { "Search" }
         }
@@ -69,18 +70,18 @@ fn table(shared: &Shared, bindings: &[Binding], roles: &[Role]) -> Markup {
     };
     html! {
         table.cards {
-            (heads("Who may do what", &["Who", "Has", "On", "Binding", "Action"]))
+            (heads("Role bindings", &["Principal", "Roles", "Resource", "Binding", "Action"]))
             tbody { @for one in bindings {
                 tr {
                     th scope="row" {
                         (one.principal_name)
-                        span.under { @if one.principal_type == "user" { "a person" } @else { "a program" } }
+                        span.under { @if one.principal_type == "user" { "user" } @else { "service account" } }
                     }
-                    td.chips data-label="Has" { @for name in &one.role_names { span title=[permissions(name)] { (name) } " " } }
-                    td data-label="On" { (place(one)) }
+                    td.chips data-label="Roles" { @for name in &one.role_names { span title=[permissions(name)] { (name) } " " } }
+                    td data-label="Resource" { (place(one)) }
                     td data-label="Binding" { (one.id) }
                     td data-label="Action" {
-                        (button(shared, known(("security bindings", "delete")), &[("id", &one.id), ("scope", &one.scope), ("resource", &one.resource_name)], HERE, "Take away …"))
+                        (button(shared, known(("security bindings", "delete")), &[("id", &one.id), ("scope", &one.scope), ("resource", &one.resource_name)], HERE, "Delete …"))
                     }
                 }
             } }
@@ -88,12 +89,12 @@ fn table(shared: &Shared, bindings: &[Binding], roles: &[Role]) -> Markup {
     }
 }
 
-/// On what a binding counts; a topic that is one leads to its page.
+/// Renders the scope of a role binding. A topic name without a wildcard links to its page.
 fn place(binding: &Binding) -> Markup {
     let name = &binding.resource_name;
     html! {
         @match binding.scope.as_str() {
-            "cluster" => "everything",
+            "cluster" => "whole cluster",
             "namespace" => { "all topics in " (name) },
             _ if name.contains('*') => (name),
             _ => (topic(name)),
@@ -104,11 +105,11 @@ fn place(binding: &Binding) -> Markup {
 fn table_of_roles(shared: &Shared, roles: &[Role]) -> Markup {
     html! {
         table.cards {
-            (heads("Roles", &["Role", "Allows", "Action"]))
+            (heads("Roles", &["Role", "Permissions", "Action"]))
             tbody { @for role in roles {
                 tr {
                     th scope="row" { (role.name) }
-                    td data-label="Allows" { (role.permissions.join(", ")) }
+                    td data-label="Permissions" { (role.permissions.join(", ")) }
                     td data-label="Action" {
                         @if role.system { (chip(Level::Calm, "built in")) }
                         @else { (button(shared, known(("security roles", "delete")), &[("name", &role.name)], HERE, "Delete …")) }

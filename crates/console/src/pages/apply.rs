@@ -1,4 +1,4 @@
-//! Manifests: paste one, read line by line what it would change, then apply it.
+//! The Apply page: takes a manifest, shows the plan of changes, and applies it.
 
 use crate::access::Access;
 use crate::admin::{Answer, known};
@@ -14,18 +14,19 @@ use serde_json::{Value, json};
 
 const EXAMPLE: &str = "namespaces:\n  - agents\ntopics:\n  - name: /agents/tasks\n    intent: task_queue\n    partitions: 6\n";
 
-/// The page to begin with.
+/// Builds the page on which a manifest is entered.
 pub(crate) fn form(shared: &Shared, manifest: &str) -> Page {
     let export = known(("", "export"));
     Page {
         title: "Apply a manifest".to_owned(),
         section: "/apply",
         body: html! {
-            p.lead { "A manifest says which namespaces, schemas, templates, topics and subscriptions there should be. First comes a plan; nothing changes until you apply it." }
+            p.lead { "A manifest declares namespaces, schemas, templates, topics and subscriptions. \
+                 You see a plan first; nothing changes until you apply it." }
             (fields(shared, manifest))
             div.actions {
-                (form::link(export, &[], "/apply", "What there is, as a manifest"))
-                (form::link(known(("", "drift")), &[], "/apply", "What moved away from its manifest"))
+                (form::link(export, &[], "/apply", "Export as a manifest"))
+                (form::link(known(("", "drift")), &[], "/apply", "Show drift"))
             }
         },
         lines: vec!["danube ctl apply -f manifest.yaml --dry-run".to_owned()],
@@ -46,14 +47,14 @@ fn fields(shared: &Shared, manifest: &str) -> Markup {
     }
 }
 
-/// What a manifest would change.
+/// Builds the page that shows what the submitted manifest would change.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The manifest is missing or invalid.
 pub(crate) async fn plan(shared: &Shared, request: &Request) -> Result<Page, Problem> {
-    let manifest = request.field("manifest").ok_or_else(|| {
-        Problem::invalid("there is no manifest to plan").next("go back and paste one")
-    })?;
+    let manifest = request
+        .field("manifest")
+        .ok_or_else(|| Problem::invalid("the manifest is empty").next("go back and paste one"))?;
     let wanted = json!({"manifest": manifest, "dry_run": true});
     let op = known(("", "apply"));
     let Answer { data, line } = shared.admin.read::<Plan>(("", "apply"), wanted).await?;
@@ -73,7 +74,7 @@ pub(crate) async fn plan(shared: &Shared, request: &Request) -> Result<Page, Pro
         }
         ol.plan { @for item in &data.items { (line_of(item)) } }
         @if !data.undeclared.is_empty() {
-            p.quiet { (count(data.undeclared.len() as u64, "object that", "objects that")) " this owner declared before and declares no longer: " (data.undeclared.join(", ")) ". " code { "danube ctl apply --prune" } " removes them." }
+            p.quiet { (count(data.undeclared.len() as u64, "object", "objects")) " no longer declared by this owner: " (data.undeclared.join(", ")) ". " code { "danube ctl apply --prune" } " removes them." }
         }
         @if changes > 0 && !data.refused {
             form method="post" action=(form::path(op)) {
@@ -81,12 +82,12 @@ pub(crate) async fn plan(shared: &Shared, request: &Request) -> Result<Page, Pro
                 (form::carried(shared, op, &arguments))
                 input type="hidden" name="then" value="/topics";
                 div.actions {
-                    @if shared.access == Access::On { button.action type="submit" { "Apply it" } }
-                    @else { span.notice { "The console is read-only here; apply it in a shell." } }
+                    @if shared.access == Access::On { button.action type="submit" { "Apply" } }
+                    @else { span.notice { "The console is read-only. Apply the manifest in a shell." } }
                 }
             }
         }
-        h2 { "The manifest" }
+        h2 { "Manifest" }
         @if is_secret { (form::secrets_omitted()) }
         (fields(shared, if is_secret { "" } else { manifest }))
     };

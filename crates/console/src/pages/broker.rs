@@ -1,4 +1,4 @@
-//! The broker and the cluster it belongs to: how it stands, and what it warned of.
+//! The Broker page: status, connections, recent warnings and addresses.
 
 use super::charts;
 use crate::access::Access;
@@ -14,9 +14,9 @@ use crate::words::{Level, bytes, chip, count, moment, number, span, time};
 use maud::{Markup, html};
 use serde_json::json;
 
-/// Warnings that are shown.
+/// Number of recent warnings shown.
 const WARNINGS: u32 = 10;
-/// Connections that are shown.
+/// Maximum number of connections shown.
 const CONNECTIONS: u32 = 20;
 
 pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
@@ -52,17 +52,20 @@ pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
 fn facts(shared: &Shared, cluster: &Cluster, data: &Status) -> Markup {
     let log = &data.log;
     let access = match shared.access {
-        Access::On => "whoever reaches this address may look and act, for there are no users yet",
-        Access::ReadOnly | Access::Off => "read-only: what changes something is done in a shell",
+        Access::On => {
+            "read-write: users can make changes, limited by their permissions if authentication \
+             is on"
+        }
+        Access::ReadOnly | Access::Off => "read-only: make changes in a shell",
     };
     html! {
         dl.rows {
             div { dt { "Broker" } dd { (data.broker_id) ", version " (data.version) ", " (cluster.mode) } }
-            div { dt { "Up for" } dd { (span(data.now.saturating_sub(data.started_at))) ", since " (time(data.started_at)) } }
+            div { dt { "Uptime" } dd { (span(data.now.saturating_sub(data.started_at))) ", since " (time(data.started_at)) } }
             div { dt { "On disk" } dd {
                 (bytes(log.bytes)) " in " (count(log.files, "file", "files")) ", "
-                @if log.failures == 0 { "no write failed" }
-                @else { (chip(Level::Bad, &number(log.failures))) " writes failed since the start" }
+                @if log.failures == 0 { "no failed writes" }
+                @else { (chip(Level::Bad, &number(log.failures))) " failed writes since startup" }
             } }
             div { dt { "This console" } dd { (access) } }
         }
@@ -73,11 +76,11 @@ fn connections(connected: &Connected) -> Markup {
     let shown = connected.connections.len() as u64;
     html! {
         section aria-labelledby="connections" {
-            h2 #connections { "Who is connected" }
+            h2 #connections { "Connections" }
             table.cards {
                 (heads(
-                    "Connections, who holds the most messages first",
-                    &["From", "Client", "Since (UTC)", "#Holds", "Publishes to", "Consumes"],
+                    "Connections, sorted by messages in flight",
+                    &["Address", "Client", "Since (UTC)", "#In flight", "Publishes to", "Consumes"],
                 ))
                 tbody { @for one in &connected.connections { (connection(one)) } }
             }
@@ -95,11 +98,11 @@ fn connection(one: &Connection) -> Markup {
         tr {
             th scope="row" { (one.address) span.under { (one.principal) } }
             td data-label="Client" {
-                (if one.wire.is_empty() { "silent so far" } else { &one.wire })
+                (if one.wire.is_empty() { "no requests yet" } else { &one.wire })
                 span.under { (one.client) }
             }
             td.word data-label="Since" { (moment(one.since)) }
-            (figure("Holds", &number(one.in_flight)))
+            (figure("In flight", &number(one.in_flight)))
             td data-label="Publishes to" {
                 @for topic in &one.publishes { div { (links::topic(topic)) } }
                 (more(one.publishes.len(), one.publishes_total))
@@ -117,18 +120,18 @@ fn connection(one: &Connection) -> Markup {
 fn warnings(lines: &[LogLine]) -> Markup {
     html! {
         section aria-labelledby="warnings" {
-            h2 #warnings { "Last warnings" }
-            @if lines.is_empty() { p { (chip(Level::Good, "None")) " The broker has not warned of anything." } }
+            h2 #warnings { "Recent warnings" }
+            @if lines.is_empty() { p { (chip(Level::Good, "None")) " The broker has logged no warnings." } }
             @else {
                 table.cards {
-                    (heads("What the broker warned of, the newest first", &["When (UTC)", "Level", "What"]))
+                    (heads("Warnings, newest first", &["Time (UTC)", "Level", "Message"]))
                     tbody { @for line in lines.iter().rev() {
                         tr {
-                            td.word data-label="When" { (moment(line.at)) }
+                            td.word data-label="Time" { (moment(line.at)) }
                             td.chips data-label="Level" {
                                 (chip(if line.level == "ERROR" { Level::Bad } else { Level::Warn }, &line.level.to_lowercase()))
                             }
-                            td.long data-label="What" {
+                            td.long data-label="Message" {
                                 (line.message)
                                 @for (name, value) in &line.fields { span.under { (name) ": " (value) } }
                             }
@@ -146,15 +149,15 @@ fn members(cluster: &Cluster) -> Markup {
             h2 #brokers { "Addresses" }
             table.cards {
                 (heads(
-                    "Brokers and where they are reached",
-                    &["Broker", "State", "Clients", "Administrators", "Metrics"],
+                    "Broker addresses",
+                    &["Broker", "State", "Clients", "Admin API", "Metrics"],
                 ))
                 tbody { @for known in &cluster.brokers {
                     tr {
                         th scope="row" { (known.broker_id) }
                         td data-label="State" { (known.broker_status) }
                         td data-label="Clients" { code { (known.broker_addr) } }
-                        td data-label="Administrators" { code { (known.admin_addr) } }
+                        td data-label="Admin API" { code { (known.admin_addr) } }
                         td data-label="Metrics" { code { (known.metrics_addr) } }
                     }
                 } }

@@ -1,7 +1,7 @@
-//! The last hour of the broker, or of a topic, as the broker keeps it.
+//! Charts of the last hour for the broker or a topic, drawn from the broker's metric history.
 //!
-//! Law: a chart ends with what holds now, so it moves while one looks, and a topic without an hour of
-//! its own has at least that.
+//! Each chart ends with the current value, so it changes with every live update and is not empty
+//! for a topic that has no history.
 
 use crate::admin::Answer;
 use crate::chart::{Frame, Unit, chart};
@@ -12,16 +12,15 @@ use maud::{Markup, html};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// How far back charts may go: the last is as far as the broker remembers.
+/// The time ranges that a chart can cover. The longest equals the broker's metric retention.
 const SPANS_MS: [u64; 4] = [300_000, 600_000, 1_200_000, 3_600_000];
-/// How often the broker looks.
+/// Interval at which the broker samples its metrics.
 const PAUSE_MS: u64 = 10_000;
 
-/// One chart: its name, its unit, what holds now if more is known than the hour ends with, and the
-/// metric that tells how it was.
+/// Describes one chart: title, unit, current value (`None` uses the last sample) and metric name.
 pub(super) type Drawn = (&'static str, Unit, Option<f64>, &'static str);
 
-/// Charts of the broker as a whole.
+/// Renders charts of broker-wide metrics.
 pub(super) async fn of_broker(
     shared: &Shared,
     now: u64,
@@ -31,7 +30,7 @@ pub(super) async fn of_broker(
     charts(shared, now, metrics, drawn).await
 }
 
-/// Charts of a topic over all its partitions.
+/// Renders the charts of a topic, summed over its partitions.
 pub(super) async fn of_topic(
     shared: &Shared,
     now: u64,
@@ -43,7 +42,7 @@ pub(super) async fn of_topic(
     let drawn: &[Drawn] = match topic.is_kept() {
         true => &[
             ("Published", Unit::PerSecond, published, "danube_topic_messages_in_total"),
-            ("Finished", Unit::PerSecond, finished, "danube_subscription_ack_total"),
+            ("Acknowledged", Unit::PerSecond, finished, "danube_subscription_ack_total"),
             ("Backlog", Unit::Count, backlog, "danube_subscription_lag_messages"),
         ],
         false => &[
@@ -51,7 +50,7 @@ pub(super) async fn of_topic(
             ("Delivered", Unit::PerSecond, finished, "danube_consumer_messages_out_total"),
         ],
     };
-    // The name of a partitioned topic stands for its partitions.
+    // The name of a partitioned topic selects all its partitions.
     let of_it = |(.., metric): &Drawn| format!("{metric}{{topic=\"{}\"}}", topic.topic);
     charts(shared, now, drawn.iter().map(of_it).collect(), drawn).await
 }
@@ -78,7 +77,8 @@ fn draw((name, unit, value, metric): &Drawn, frame: Frame, series: &[Series]) ->
     chart(name, *unit, value, frame, &points)
 }
 
-/// As far back as there is something: a broker that was just started has no hour yet.
+/// Returns the shortest time range that covers all samples. A recently started broker has less than
+/// an hour of them.
 fn span(now: u64, series: &[Series]) -> u64 {
     let firsts = series.iter().filter_map(|series| series.points.first());
     let age = firsts.map(|point| now.saturating_sub(point.at)).max().unwrap_or(0);
@@ -86,7 +86,7 @@ fn span(now: u64, series: &[Series]) -> u64 {
     SPANS_MS.into_iter().find(|span| age <= *span).unwrap_or(longest)
 }
 
-/// What several series were together, the oldest first.
+/// Sums several series by timestamp and returns the points oldest first.
 fn sum<'a>(series: impl Iterator<Item = &'a Series>) -> Vec<(u64, f64)> {
     let mut sums: BTreeMap<u64, f64> = BTreeMap::new();
     for point in series.flat_map(|series| &series.points) {

@@ -1,4 +1,4 @@
-//! The cluster: how it does, who serves how much, and what moves.
+//! The Cluster page: health, the load of each broker, and topic moves in progress.
 
 use crate::admin::{Answer, known};
 use crate::form::{self, button};
@@ -29,7 +29,7 @@ pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
         }
     };
     let body = html! { @if !is_alone { div.actions {
-        (form::link(known(("brokers", "rebalance")), &[], HERE, "Spread topics evenly"))
+        (form::link(known(("brokers", "rebalance")), &[], HERE, "Rebalance topics"))
         (form::link(known(("cluster", "load-manager")), &[], HERE, "Set up the load manager"))
         (form::link(known(("cluster", "add-node")), &[], HERE, "Add a broker"))
     } } };
@@ -62,7 +62,7 @@ fn brokers(shared: &Shared, members: &[Standing], spread: &Spread) -> Markup {
         section aria-labelledby="brokers" {
             h2 #brokers { "Brokers" }
             table.cards {
-                (heads("Brokers", &["Broker", "State", "Role", "#Topics", "#On its disk only", "#Load", "Action"]))
+                (heads("Brokers", &["Broker", "State", "Role", "#Topics", "#Local-only topics", "#Load", "Action"]))
                 tbody { @for member in members { (broker(shared, member, spread)) } }
             }
         }
@@ -77,7 +77,7 @@ fn broker(shared: &Shared, member: &Standing, spread: &Spread) -> Markup {
         "active" => (Level::Good, ask(("brokers", "unload"), "broker_id", "Drain …")),
         "silent" => (Level::Warn, html! {}),
         "away" if member.pinned > 0 => {
-            (Level::Bad, ask(("topics", "force-move"), "broker_id", "Go on without it …"))
+            (Level::Bad, ask(("topics", "force-move"), "broker_id", "Force-move its topics …"))
         }
         "away" => (Level::Bad, ask(("cluster", "remove-node"), "node_id", "Remove …")),
         _ => {
@@ -93,7 +93,7 @@ fn broker(shared: &Shared, member: &Standing, spread: &Spread) -> Markup {
             td.n data-label="Topics" {
                 a href=(with_query(&form::path(known(("topics", "list"))), &[("broker", &id)])) { (number(member.topics)) }
             }
-            (figure("On its disk only", &number(member.pinned)))
+            (figure("Local-only topics", &number(member.pinned)))
             (figure("Load", &load.map_or("—".to_owned(), |it| format!("{:.2}", it.load))))
             td data-label="Action" { (action) }
         }
@@ -103,20 +103,20 @@ fn broker(shared: &Shared, member: &Standing, spread: &Spread) -> Markup {
 fn moving(moves: &Moves) -> Markup {
     html! {
         section aria-labelledby="moves" {
-            h2 #moves { "Topics on their way" }
-            @if moves.moves.is_empty() { p { "No topic moves at the moment." } }
+            h2 #moves { "Topic moves" }
+            @if moves.moves.is_empty() { p { "No topics are being moved." } }
             @else {
                 table.cards {
-                    (heads("Topics that go to another broker", &["Topic", "From", "To", "Since", "Waits for"]))
+                    (heads("Topics being moved to another broker", &["Topic", "From", "To", "Since", "Waiting for"]))
                     tbody { @for one in &moves.moves { tr {
                         th scope="row" { (links::topic(&one.topic)) }
                         td data-label="From" { (one.from) }
                         td data-label="To" { (one.to) }
                         td data-label="Since" { (one.since.as_deref().unwrap_or_default()) }
-                        td data-label="Waits for" { (one.waits_for) }
+                        td data-label="Waiting for" { (one.waits_for) }
                     } } }
                 }
-                @if moves.total > moves.moves.len() as u64 { p { (number(moves.total)) " in all." } }
+                @if moves.total > moves.moves.len() as u64 { p { (number(moves.total)) " in total." } }
             }
         }
     }

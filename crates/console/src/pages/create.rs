@@ -1,4 +1,5 @@
-//! A new topic: its name, and what it is for in words; everything else is behind "more".
+//! The page that creates a topic from a name and an intent. Partitions and schema are in a
+//! collapsed section.
 
 use crate::access::Access;
 use crate::admin::{Answer, known};
@@ -11,10 +12,10 @@ use crate::state::Shared;
 use maud::{Markup, html};
 use serde_json::json;
 
-/// The word by which a refused form finds back to this page.
+/// Value of the hidden form marker that sends a rejected submission back to this page.
 pub(super) const FORM: &str = "new-topic";
 
-/// What a topic can be for.
+/// A topic intent as it is offered on the form.
 struct Purpose {
     intent: &'static str,
     name: &'static str,
@@ -25,46 +26,48 @@ struct Purpose {
 const PURPOSES: [Purpose; 4] = [
     Purpose {
         intent: "task_queue",
-        name: "Jobs to be done",
-        about: "Each message is work for one of your workers: send a mail, resize a picture.",
+        name: "Task queue",
+        about: "Each message is a job for one worker, such as sending an email or resizing an image.",
         promises: &[
-            "Each job is done, or set aside with the reason so that you can mend and repeat it",
-            "A job whose worker dies goes to another one",
+            "Each job is completed, or dead-lettered with the reason so that you can edit \
+             and replay it",
+            "If a worker dies, its job is redelivered to another worker",
             "Survives a power loss",
         ],
     },
     Purpose {
         intent: "event_stream",
-        name: "Events that others follow",
-        about: "Something happened, and any number of services want to know: an order was placed.",
+        name: "Event stream",
+        about: "Any number of services subscribe to events, such as placed orders.",
         promises: &[
             "Every subscription gets every event at least once, at its own pace",
-            "What a subscription cannot handle is set aside, and the rest goes on",
-            "Survives a crash of the broker",
+            "An event that keeps failing is dead-lettered, and delivery continues",
+            "Survives a broker crash",
         ],
     },
     Purpose {
         intent: "audit_log",
-        name: "A record without gaps",
-        about: "Nothing may be missing or out of order: payments, an audit trail.",
+        name: "Audit log",
+        about: "No message may be lost or reordered, as with payments or an audit trail.",
         promises: &[
-            "Nothing is ever skipped: what cannot be handled waits for you",
-            "Only messages with the same key wait behind it",
+            "No message is skipped: one that keeps failing blocks until you resolve it",
+            "Only messages with the same key are blocked behind it",
             "Survives a power loss",
         ],
     },
     Purpose {
         intent: "realtime",
-        name: "Live values",
-        about: "Only now matters: a position, a temperature, a heartbeat.",
+        name: "Real-time",
+        about: "Only the latest value matters, as with positions, temperatures or heartbeats.",
         promises: &[
-            "The fastest: goes from memory to whoever listens",
-            "Kept nowhere: who was away has missed it",
+            "Lowest latency: delivered from memory to connected consumers",
+            "Not stored: disconnected consumers miss messages",
         ],
     },
 ];
 
-/// The form, with what `given` has filled in, and why it was refused if it was.
+/// Builds the topic creation page, prefilled from `given`. `refused` is the error of the previous
+/// submission, if any.
 pub(super) async fn show(
     shared: &Shared,
     given: &(dyn Fn(&str) -> Option<String> + Sync),
@@ -83,16 +86,16 @@ pub(super) async fn show(
                 label for="topic" { "Name" }
                 input #topic name="arg.topic" type="text" required autofocus autocomplete="off" autocapitalize="none" spellcheck="false"
                     placeholder="orders" value=[given("topic")] aria-describedby="topic-help";
-                p.hint #topic-help { code { "orders" } " lies in the namespace " code { "default" } "; " code { "/shop/orders" } " in the namespace " code { "shop" } "." }
+                p.hint #topic-help { code { "orders" } " is created in the namespace " code { "default" } "; " code { "/shop/orders" } " in the namespace " code { "shop" } "." }
             }
             fieldset.choices {
-                legend { "What is it for?" }
+                legend { "Intent" }
                 @for purpose in &PURPOSES { (choice(purpose, intent.as_deref())) }
             }
             (more(given, &subjects.data))
             div.actions {
                 @if shared.access == Access::On { button.action type="submit" { "Create the topic" } }
-                @else { p.notice { "The console is read-only here, so this can only be done in a shell." } }
+                @else { p.notice { "The console is read-only. Run this operation in a shell." } }
                 a.action href="/topics" { "Cancel" }
             }
         }
@@ -130,19 +133,20 @@ fn more(given: &(dyn Fn(&str) -> Option<String> + Sync), subjects: &[Subject]) -
             div.field {
                 label for="partitions" { "Partitions" }
                 input #partitions name="arg.partitions" type="number" min="1" value=[partitions] placeholder="none" aria-describedby="partitions-help";
-                p.hint #partitions-help { "Only if one topic cannot keep up: messages are spread over that many, and order holds within each." }
+                p.hint #partitions-help { "Needed only if a single topic cannot keep up. Messages are spread over the \
+                     partitions and are ordered within each." }
             }
             div.field {
                 label for="schema" { "Schema" }
                 select #schema name="arg.schema_subject" aria-describedby="schema-help" {
-                    option value="" { "none: any message is taken" }
+                    option value="" { "none: accept any message" }
                     @for known in subjects {
                         option value=(known.subject) selected[subject.as_deref() == Some(known.subject.as_str())] { (known.subject) }
                     }
                 }
-                p.hint #schema-help { "Messages are held against its latest version." }
+                p.hint #schema-help { "Messages are validated against the latest version of the schema." }
             }
-            p.hint { "Without a purpose, or with settings of your own: " a href=(all) { "every option" } "." }
+            p.hint { "For a topic without an intent, or with custom settings, see " a href=(all) { "all options" } "." }
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The dead letters of a topic: why they failed, in groups; mending one; replaying one, a group or
-//! all.
+//! The dead-letter pages: list dead letters grouped by failure reason, edit one, and replay one, a
+//! group or all.
 
 use super::messages::{editable, facts, read};
 use super::{Place, trail_to};
@@ -18,12 +18,12 @@ use maud::{Markup, html};
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
 
-/// Dead letters that a page looks at.
+/// Maximum number of dead letters listed on the page.
 const LETTERS_MAX: u64 = 200;
-/// Characters of a reason in a list.
+/// Maximum number of characters of a failure reason shown in the list.
 const REASON_LEN_MAX: usize = 200;
 
-/// By subscription and reason.
+/// Dead letters grouped by subscription and failure reason.
 type Groups<'a> = BTreeMap<(Option<&'a str>, Option<&'a str>), Vec<&'a Letter>>;
 
 pub(super) async fn list(shared: &Shared, name: &str) -> Result<Page, Problem> {
@@ -42,14 +42,15 @@ pub(super) async fn list(shared: &Shared, name: &str) -> Result<Page, Problem> {
     let is_cut = waiting >= LETTERS_MAX;
     let body = html! {
         p.lead {
-            @if waiting == 0 { (chip(Level::Good, "None waits")) " A message that fails for good lands here, with the reason, to be mended and replayed." }
+            @if waiting == 0 { (chip(Level::Good, "No dead letters")) " Messages that fail permanently appear here with the reason, and can be edited \
+                 and replayed." }
             @else {
-                (chip(Level::Warn, &count(waiting, "dead letter waits", "dead letters wait")))
-                @if is_cut { " These are the first " (number(LETTERS_MAX)) "; replay them to see those behind." }
+                (chip(Level::Warn, &count(waiting, "dead letter pending", "dead letters pending")))
+                @if is_cut { " Showing the first " (number(LETTERS_MAX)) "; replay them to see the rest." }
             }
         }
         @if data.replayed_before > 0 {
-            p.quiet { (count(data.replayed_before, "was", "were")) " replayed before and " (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
+            p.quiet { (count(data.replayed_before, "was", "were")) " already replayed and " (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
                 a href=(topic_path(name, &["messages"])) { "All messages of this topic" } }
         }
         @for (number, ((subscription, reason), letters)) in groups.iter().enumerate() {
@@ -57,15 +58,15 @@ pub(super) async fn list(shared: &Shared, name: &str) -> Result<Page, Problem> {
         }
         @if waiting > 0 {
             section aria-labelledby="all" {
-                h2 #all { "All of them" }
+                h2 #all { "All dead letters" }
                 div.actions {
                     (button(shared, known(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay all …"))
-                    (form::link(known(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay some: to another topic, slowly, by attribute"))
+                    (form::link(known(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay with options: target topic, rate, attribute filter"))
                 }
             }
         }
     };
-    // They live inside the topic that they come from.
+    // Dead letters are shown as a tab of their source topic.
     let topic = name.strip_suffix("-dlq").unwrap_or(name);
     Ok(Page {
         title: topic.to_owned(),
@@ -78,7 +79,7 @@ pub(super) async fn list(shared: &Shared, name: &str) -> Result<Page, Problem> {
     })
 }
 
-/// The messages of these letters, by offset.
+/// Fetches the messages of these dead letters, keyed by offset.
 async fn bodies(
     shared: &Shared,
     name: &str,
@@ -87,7 +88,8 @@ async fn bodies(
     let (Some(first), Some(last)) = (letters.first(), letters.last()) else {
         return Ok(HashMap::new());
     };
-    // What lies between them was replayed before, and is read for nothing.
+    // The range can include dead letters that were already replayed. They are fetched but not
+    // shown.
     let count = (last.offset - first.offset).saturating_add(1).min(LETTERS_MAX * 2);
     let wanted = json!({"topic": name, "from": format!("offset:{}", first.offset), "count": count});
     let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), wanted).await?;
@@ -117,9 +119,9 @@ fn group(
             h2 id=(id) { (short(reason.unwrap_or("No reason was given"))) }
             div.bar {
                 p.quiet {
-                    (count(letters.len() as u64, "letter", "letters"))
+                    (count(letters.len() as u64, "dead letter", "dead letters"))
                     @if let Some(subscription) = subscription { ", failed in subscription " strong { (subscription) } }
-                    @if let [to] = targets.as_slice() && !to.is_empty() { "; a replay goes to " (links::topic(to)) }
+                    @if let [to] = targets.as_slice() && !to.is_empty() { "; replays to " (links::topic(to)) }
                 }
                 @if letters.len() > 1 {
                     (button(shared, known(("topics", "replay-dlq")), &fields, &here, "Replay this group …"))
@@ -128,9 +130,9 @@ fn group(
             table.cards {
                 (heads(
                     "Dead letters of this group",
-                    &["Letter", "Published (UTC)", "#Attempts", "Key", "Payload", "What to do"],
+                    &["Message", "Published (UTC)", "#Attempts", "Key", "Payload", "Actions"],
                 ))
-                // The newest first, as everywhere.
+                // Newest first, like the other message lists.
                 tbody { @for letter in letters.iter().rev() {
                     (line(shared, name, letter, bodies.get(&letter.offset)))
                 } }
@@ -155,10 +157,10 @@ fn line(shared: &Shared, name: &str, letter: &Letter, message: Option<&Message>)
             (links::key(letter.key.as_deref()))
             td.long data-label="Payload" {
                 @if let Some(message) = message { code { (Body::of(message).short()) } }
-                @if let Some(error) = &letter.error { p { (chip(Level::Warn, "Cannot go back yet")) " " (error) } }
+                @if let Some(error) = &letter.error { p { (chip(Level::Warn, "Cannot be replayed yet")) " " (error) } }
             }
-            td.doing data-label="What to do" {
-                a.action href=(path) { "Mend" }
+            td.doing data-label="Actions" {
+                a.action href=(path) { "Edit" }
                 (button(shared, known(("topics", "replay-dlq")), &one, &here, "Replay …"))
                 (button(shared, known(("topics", "discard")), &one, &here, "Discard …"))
             }
@@ -166,7 +168,7 @@ fn line(shared: &Shared, name: &str, letter: &Letter, message: Option<&Message>)
     }
 }
 
-/// How often it was delivered before it counted as failed for good.
+/// Returns the number of delivery attempts made before the message was dead-lettered.
 fn attempts(message: &Message) -> Option<&str> {
     message.attributes.get("x-delivery-attempt").map(String::as_str)
 }
@@ -178,7 +180,7 @@ fn short(text: &str) -> String {
     }
 }
 
-/// One dead letter, with its payload to mend.
+/// Builds the page of one dead letter, with a form to edit and replay its payload.
 pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Page, Problem> {
     let Answer { data, line } = read(shared, name, offset).await?;
     let op = known(("topics", "replay-dlq"));
@@ -190,7 +192,7 @@ pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Pag
     let body = html! {
         div.notice.warn {
             p {
-                "It failed: " strong { (reason.unwrap_or("no reason was given")) }
+                "Failure reason: " strong { (reason.unwrap_or("no reason was given")) }
                 @if let Some(attempts) = attempts(&data) { " (attempt " (attempts) ")" }
             }
         }
@@ -202,17 +204,20 @@ pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Pag
                 div.field {
                     label for="payload" { "Payload" }
                     textarea #payload name="arg.payload" rows="9" spellcheck="false" aria-describedby="payload-help" { "\n" (text) }
-                    p.hint #payload-help { "Mend it here. Key and attributes stay; it is held against its topic's schema. The dead letter itself stays as it is." }
+                    p.hint #payload-help { "The edited payload is validated against the target topic's schema and \
+                         replayed with the same key and attributes. The stored dead letter is not \
+                         changed." }
                 }
-                div.actions { button.action type="submit" disabled[!is_allowed] { "Replay it like this …" } }
+                div.actions { button.action type="submit" disabled[!is_allowed] { "Replay with this payload …" } }
             }
         } @else {
             h2 { "Payload" }
             (Body::of(&data).whole())
-            p.notice { "This payload is not plain text, so it cannot be mended here. It can be replayed as it is." }
-            div.actions { (button(shared, op, &fields, &here, "Replay it as it is …")) }
+            p.notice { "This payload is not plain text, so it cannot be edited here. It can be replayed \
+                 unchanged." }
+            div.actions { (button(shared, op, &fields, &here, "Replay unchanged …")) }
         }
-        h2 { "What came with it" }
+        h2 { "Metadata" }
         (facts(&data))
     };
     let payload = editable(&data).map(|_| "…");

@@ -1,5 +1,5 @@
-//! The message browser: messages where they lie, the newest first, read without a trace, decoded by
-//! their schema.
+//! The message browser: lists stored messages newest first, decoded with their schema, without
+//! affecting any subscription.
 
 use super::topic::describe;
 use super::{Place, trail_of_topic, trail_to};
@@ -17,10 +17,11 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 
-/// Messages of one page.
+/// Number of messages per page.
 const COUNT: u64 = 20;
 
-/// Where a look begins: a position for the operation, or why what was given is none.
+/// Converts the query parameters `by`, `offset` and `time` to a position argument such as
+/// `offset:7`. Returns `None` if they specify no position.
 pub(super) fn position(request: &Request) -> Option<String> {
     match request.query("by") {
         Some("offset") => Some(format!("offset:{}", request.query("offset")?.trim())),
@@ -30,7 +31,7 @@ pub(super) fn position(request: &Request) -> Option<String> {
     }
 }
 
-/// What a browser's field for a date and a time gives, as RFC 3339 wants it.
+/// Converts the value of a `datetime-local` input to RFC 3339, assuming UTC unless it has a zone.
 fn zoned(time: &str) -> String {
     let time = time.trim();
     match time.len() {
@@ -63,17 +64,19 @@ pub(super) async fn list(shared: &Shared, request: &Request, name: &str) -> Resu
     })
 }
 
-/// What to do where nothing is kept.
+/// Renders the notice for a topic that stores no messages, with a command to consume it live.
 fn listen(name: &str) -> Markup {
     html! {
         p.notice {
-            "This topic keeps no messages: they go to whoever listens at that moment. Listen along: "
+            "This topic stores no messages; they go only to connected consumers. To watch \
+             them: "
             (links::consume(name, "me"))
         }
     }
 }
 
-/// What a subscription has yet to finish, in the order in which it comes.
+/// Renders the next unacknowledged messages of a subscription in delivery order. Also returns the
+/// equivalent commands.
 async fn unfinished(
     shared: &Shared,
     topic: &Topic,
@@ -85,16 +88,17 @@ async fn unfinished(
     let rows: Vec<Row> = data.into_iter().map(Row::of).collect();
     let body = html! {
         p.lead {
-            "The next ones that " strong { (subscription) } " has not finished, in their order. "
+            "The next messages that " strong { (subscription) } " has not acknowledged, in order. "
             a href=(topic_path(&topic.topic, &["messages"])) { "All messages" }
         }
-        @if rows.is_empty() { p.notice { "It has finished everything." } }
+        @if rows.is_empty() { p.notice { "All messages are acknowledged." } }
         @else { (table(topic, &rows)) }
     };
     Ok((body, vec![line]))
 }
 
-/// The last messages before a place, the newest first.
+/// Renders one page of the messages before the requested position, newest first. Also returns the
+/// equivalent commands.
 async fn newest(
     shared: &Shared,
     request: &Request,
@@ -122,19 +126,20 @@ async fn newest(
             (form::link(publish, &[("topic", &topic.topic)], &here, "Publish a message"))
         }
         @if rows.is_empty() && is_newest {
-            p.notice { "There is no message. Send one: " (links::produce(&topic.topic)) }
-        } @else if rows.is_empty() { p.notice { "There is no message before that place." } }
+            p.notice { "There are no messages. Send one: " (links::produce(&topic.topic)) }
+        } @else if rows.is_empty() { p.notice { "There are no messages before that position." } }
         @else { (table(topic, &rows)) }
         nav.pager aria-label="Messages" {
             @if !is_newest { a.action href=(here) { "Newest" } }
             @if has_older { a.action rel="next" href=(with_query(&here, &[("before", &before)])) { "Older" } }
-            span.quiet { "Looking leaves no trace: no subscription moves." }
+            span.quiet { "Browsing does not affect subscriptions." }
         }
     };
     Ok((body, lines))
 }
 
-/// Before which offset to look in each partition.
+/// Returns the exclusive end offset of the requested page in each partition, and the commands used
+/// to find them.
 async fn ends(
     shared: &Shared,
     request: &Request,
@@ -153,7 +158,7 @@ async fn ends(
         ends.push(match (wanted.as_deref(), request.query("by")) {
             (None | Some("latest"), _) => whole(part),
             (Some("earliest"), _) => part.start_offset.saturating_add(COUNT),
-            // The message there is the newest that is shown.
+            // The message at a requested offset is the newest one shown.
             (Some(from), by) => {
                 let asked = json!({"topic": part.name, "from": from, "count": 1});
                 let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), asked).await?;
@@ -166,7 +171,8 @@ async fn ends(
     Ok((ends, lines))
 }
 
-/// The last messages of one partition before `end`, the newest first, and the line that shows them.
+/// Fetches up to one page of a partition's messages before offset `end`, newest first. Also returns
+/// the equivalent command.
 async fn last(
     shared: &Shared,
     part: &Partition,
@@ -175,7 +181,7 @@ async fn last(
     let end = part.before_gap(end.min(part.next_offset));
     let (mut from, mut rows, mut first) = (end.saturating_sub(COUNT), VecDeque::new(), None);
     from = from.max(part.start_offset);
-    // An answer may be full before it has them all.
+    // A response can reach its size limit before it has all the messages.
     while from < end {
         let asked =
             json!({"topic": part.name, "from": format!("offset:{from}"), "count": end - from});
@@ -190,7 +196,8 @@ async fn last(
     Ok((rows, first))
 }
 
-/// The newest of all partitions, each in its own order.
+/// Merges per-partition message lists into one page, newest first, preserving the order within each
+/// partition.
 fn merge(mut heads: Vec<VecDeque<Row>>) -> Vec<Row> {
     let mut rows = Vec::new();
     while rows.len() < COUNT as usize {
@@ -202,13 +209,13 @@ fn merge(mut heads: Vec<VecDeque<Row>>) -> Vec<Row> {
     rows
 }
 
-/// Before which offset the next page looks in a partition.
+/// Returns a partition's exclusive end offset for the next (older) page.
 fn left(rows: &[Row], part: &Partition, end: u64) -> u64 {
     let shown = rows.iter().filter(|row| row.topic == part.name).map(|row| row.offset);
     shown.min().unwrap_or(end.min(part.next_offset))
 }
 
-/// A message in a list.
+/// One row of the message table.
 struct Row {
     topic: String,
     offset: u64,
@@ -256,10 +263,10 @@ fn begin(here: &str, request: &Request) -> Markup {
         ("time", "a time (UTC)"),
         ("earliest", "the oldest"),
     ];
-    place(request, here, "Go back from", &words, "Show")
+    place(request, here, "Show backwards from", &words, "Show")
 }
 
-/// A form that asks for a place in a topic, as [`position`] reads it.
+/// Renders a form for choosing a position in a topic. [`position`] parses its query parameters.
 pub(super) fn place(
     request: &Request,
     action: &str,
@@ -291,22 +298,24 @@ pub(super) fn place(
     }
 }
 
-/// The message at that offset.
+/// Fetches the message at `offset` in the topic `name`.
 pub(super) async fn read(
     shared: &Shared,
     name: &str,
     offset: &str,
 ) -> Result<Answer<Message>, Problem> {
     let wanted: u64 = offset.parse().map_err(|_| {
-        Problem::not_found(format!("`{}` is no offset", offset.escape_debug()))
-            .next("an offset is a whole number, as the list of messages shows it")
+        Problem::not_found(format!("`{}` is not a valid offset", offset.escape_debug()))
+            .next("use an integer offset from the message list")
     })?;
     let asked = json!({"topic": name, "from": format!("offset:{wanted}"), "count": 1});
     let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), asked).await?;
     let found = answer.data.into_iter().find(|message| message.offset == wanted);
     let data = found.ok_or_else(|| {
-        Problem::not_found(format!("topic `{name}` has no message at offset {wanted}"))
-            .next("retention may have taken it, or it is not there yet; its topic's page shows the offsets that it has")
+        Problem::not_found(format!("topic `{name}` has no message at offset {wanted}")).next(
+            "it may have been removed by retention or not be published yet; the topic's page \
+                 shows the available offsets",
+        )
     })?;
     Ok(Answer { data, line: answer.line })
 }
@@ -315,7 +324,7 @@ pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Pag
     let Answer { data, line } = read(shared, name, offset).await?;
     let beside = |offset: u64| topic_path(name, &["messages", &offset.to_string()]);
     let body = html! {
-        p.quiet { (bytes(data.size)) ", read as " (data.encoding) }
+        p.quiet { (bytes(data.size)) ", decoded as " (data.encoding) }
         (Body::of(&data).whole())
         (facts(&data))
         nav.pager aria-label="Messages" {
@@ -335,13 +344,13 @@ pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Pag
     })
 }
 
-/// What there is to say of a message besides its payload.
+/// Renders a message's metadata: topic, publish time, producer, key, schema and attributes.
 pub(super) fn facts(message: &Message) -> Markup {
     let schema = message.schema_id.map(|id| match message.schema_version {
         Some(version) => format!("id {id}, version {version}"),
         None => format!("id {id}"),
     });
-    // What the broker noted begins like this; nobody else can write it.
+    // Attributes added by the broker start with `x-`. They are listed separately.
     let (noted, own): (Vec<_>, Vec<_>) =
         message.attributes.iter().partition(|(name, _)| name.starts_with("x-"));
     let attribute =
@@ -356,14 +365,14 @@ pub(super) fn facts(message: &Message) -> Markup {
         }
         @if !noted.is_empty() {
             details {
-                summary { "Where it has been" }
+                summary { "Attributes added by the broker" }
                 dl.rows { @for (name, value) in noted { (attribute(name, value)) } }
             }
         }
     }
 }
 
-/// Whether a text can stand in a field as it is and come back the same.
+/// Returns the payload if it is text that survives a round trip through a text area unchanged.
 pub(super) fn editable(message: &Message) -> Option<String> {
     match (&message.payload, message.encoding.as_str()) {
         (Value::String(text), "text") if !text.contains('\r') => Some(text.clone()),
@@ -385,7 +394,7 @@ mod tests {
             size: 0,
             payload: String::new(),
         };
-        // The clock of the second partition's producer ran backwards once.
+        // The publish times in the second partition are out of order.
         let parts = || {
             vec![
                 VecDeque::from([row("/n/t-part-0", 9, 40), row("/n/t-part-0", 8, 10)]),
@@ -403,7 +412,11 @@ mod tests {
         };
         assert_eq!(left(&rows[..2], &part("/n/t-part-0"), 10), 9);
         assert_eq!(left(&rows[..2], &part("/n/t-part-1"), 6), 5);
-        assert_eq!(left(&rows[..2], &part("/n/t-part-2"), 7), 7, "none of it was shown yet");
+        assert_eq!(
+            left(&rows[..2], &part("/n/t-part-2"), 7),
+            7,
+            "no message of this partition was shown yet"
+        );
     }
 
     #[test]

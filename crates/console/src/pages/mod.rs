@@ -1,6 +1,6 @@
-//! The pages, one file each under one list. A page asks operations and lays out what they answer.
+//! Routes a URL path to its page. Each page runs operations and renders their results.
 //!
-//! Law: showing a page changes nothing.
+//! Invariant: rendering a page changes nothing in the broker.
 
 mod access;
 pub(crate) mod apply;
@@ -30,10 +30,10 @@ use crate::request::{Request, local, topic_path};
 use crate::state::Shared;
 use danube_ops::Op;
 
-/// The page that a request asks for.
+/// Builds the page for the path of `request`.
 ///
 /// # Errors
-/// When there is none, or the broker does not tell what it shows.
+/// No page has that path, or an operation that the page needs fails.
 pub(crate) async fn show(shared: &Shared, request: &Request) -> Result<Page, Problem> {
     let parts: Vec<&str> = request.parts.iter().map(String::as_str).collect();
     match parts.as_slice() {
@@ -77,21 +77,21 @@ pub(crate) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
     }
 }
 
-/// The table of topics, for tests.
+/// Renders the topic table, for tests.
 #[cfg(test)]
 pub(crate) fn table_of_topics(rows: &[crate::model::Row]) -> maud::Markup {
     topics::table(rows.iter(), None, None)
 }
 
 fn nothing() -> Problem {
-    Problem::not_found("there is no page at this address")
-        .next("look for it from the overview, or among all topics")
+    Problem::not_found("there is no page at this URL")
+        .next("start from the overview or the topic list")
 }
 
-/// The form that was refused, as it was filled in, with the reason.
+/// Builds the page that shows a rejected form again, with the user's input and the error.
 ///
 /// # Errors
-/// When it cannot be shown again.
+/// The data that the form needs cannot be loaded.
 pub(crate) async fn again(
     shared: &Shared,
     request: &Request,
@@ -108,10 +108,10 @@ pub(crate) async fn again(
     }
 }
 
-/// The pages of one topic, and its dead letters' among them.
+/// Builds the tab bar of a topic's pages.
 struct Place<'a> {
     topic: &'a str,
-    /// Where its dead letters lie, if there are any to be.
+    /// Name of the topic's dead-letter topic, if it has one.
     letters: Option<String>,
 }
 
@@ -124,7 +124,7 @@ impl<'a> Place<'a> {
         let own = |below: &[&str]| topic_path(self.topic, below);
         let letters = self.letters.as_ref().map(|name| topic_path(name, &["dead-letters"]));
         let tabs = [
-            ("Now", Some(own(&[]))),
+            ("Status", Some(own(&[]))),
             ("Messages", Some(own(&["messages"]))),
             ("Dead letters", letters),
             ("Settings", Some(own(&["settings"]))),
@@ -134,7 +134,8 @@ impl<'a> Place<'a> {
     }
 }
 
-/// What leads to a topic: all topics, and the one that it is a part of.
+/// Returns the breadcrumbs above a topic: the topic list, then the parent of a partition or
+/// dead-letter topic.
 fn trail_to(name: &str) -> Vec<(String, String)> {
     let mut trail = vec![("Topics".to_owned(), "/topics".to_owned())];
     let whole = base(name);
@@ -145,7 +146,7 @@ fn trail_to(name: &str) -> Vec<(String, String)> {
     trail
 }
 
-/// What leads to something within a topic.
+/// Returns the breadcrumbs for a page below a topic, ending with the topic itself.
 fn trail_of_topic(name: &str) -> Vec<(String, String)> {
     let mut trail = trail_to(name);
     trail.push((name.to_owned(), topic_path(name, &[])));

@@ -1,4 +1,4 @@
-//! Namespaces, and the limits that hold for their topics.
+//! The namespace pages: the list of namespaces, and the limits on each one's topics.
 
 use crate::admin::{Answer, known};
 use crate::form::{self, button};
@@ -15,13 +15,13 @@ pub(super) async fn list(shared: &Shared) -> Result<Page, Problem> {
     let Answer { data, line } =
         shared.admin.read::<Vec<String>>(("namespaces", "list"), json!({})).await?;
     let body = html! {
-        p.lead { "A namespace is the first part of a topic's name; its limits hold for all topics in it." }
+        p.lead { "A namespace is the first segment of a topic name. Its limits apply to all its topics." }
         table.cards {
             (heads("Namespaces", &["Namespace", "Limits"]))
             tbody { @for name in &data {
                 tr {
                     th scope="row" { a href=(with_query("/topics", &[("namespace", name)])) { (name) } }
-                    td.chips data-label="Limits" { a href=(path(&["namespaces", name])) { "What its topics may take" } }
+                    td.chips data-label="Limits" { a href=(path(&["namespaces", name])) { "View limits" } }
                 }
             } }
         }
@@ -42,7 +42,7 @@ pub(super) async fn one(shared: &Shared, name: &str) -> Result<Page, Problem> {
     let here = path(&["namespaces", name]);
     let body = html! {
         p { a href=(with_query("/topics", &[("namespace", name)])) { "Topics of this namespace" } }
-        (super::topic::settings("Limits of its topics", &data.policies, true))
+        (super::topic::settings("Topic limits", &data.policies, true))
         div.actions {
             (form::link(known(("namespaces", "set-policies")), &[("namespace", name)], &here, "Change the limits"))
             (button(shared, known(("namespaces", "delete")), &[("name", name)], "/namespaces", "Delete …"))

@@ -1,4 +1,5 @@
-//! Every operation: how it is called in a shell, by an assistant and here; and a form for each.
+//! The Operations pages: a list of all operations, and for each one a form, its command and its MCP
+//! tool name.
 
 use crate::admin::find;
 use crate::form::{self, name, verb};
@@ -13,8 +14,8 @@ use maud::{Markup, html};
 
 pub(super) fn list() -> Page {
     let body = html! {
-        p.lead { "Everything that can be done, each once: as a form here, as a verb of " code { "danube ctl" } ", as a tool of " code { "danube mcp" } "." }
-        @for (noun, about) in NOUNS.iter().chain(&[("", "Everything at once")]) {
+        p.lead { "Every operation is available as a form here, as a command of " code { "danube ctl" } ", and as a tool of " code { "danube mcp" } "." }
+        @for (noun, about) in NOUNS.iter().chain(&[("", "General")]) {
             section aria-labelledby={ "noun-" (noun) } {
                 h2 id={ "noun-" (noun) } { (about) }
                 dl.rows.tight { @for op in OPS.iter().filter(|op| op.spec.path.0 == *noun) {
@@ -36,7 +37,7 @@ fn example(op: &Op) -> String {
     words.join(" ")
 }
 
-/// The line with what is filled in, once there is something.
+/// Returns the command line for the prefilled arguments, or `None` if there are none.
 fn typed(op: &Op, given: &dyn Fn(&str) -> Option<String>) -> Option<String> {
     let command = op.command();
     let names = command.get_arguments().map(|argument| argument.get_id().as_str());
@@ -52,13 +53,13 @@ fn tool(op: &Op) -> String {
 
 fn effect(op: &Op) -> Markup {
     match op.spec.effect {
-        Effect::Read => chip(Level::Good, "reads"),
-        Effect::Write => chip(Level::Calm, "adds or sets"),
-        Effect::Destructive => chip(Level::Warn, "removes or moves"),
+        Effect::Read => chip(Level::Good, "read-only"),
+        Effect::Write => chip(Level::Calm, "write"),
+        Effect::Destructive => chip(Level::Warn, "destructive"),
     }
 }
 
-/// One operation as a form, filled in with what the query gives.
+/// Builds the form page of one operation, prefilled from the query string.
 pub(super) fn one(
     shared: &Shared,
     request: &Request,
@@ -67,13 +68,14 @@ pub(super) fn one(
 ) -> Result<Page, Problem> {
     let op = find(noun, verb).ok_or_else(|| {
         Problem::not_found(format!("there is no operation `{noun} {verb}`"))
-            .next("the page of all operations shows what there is")
+            .next("see the Operations page for the available operations")
     })?;
     let then = local(request.query("then")).unwrap_or("/operations");
     Ok(form(shared, op, &|name: &str| request.query(name).map(str::to_owned), then, None))
 }
 
-/// The form of an operation, with what `given` has filled in, and why it was refused if it was.
+/// Builds an operation's form page, prefilled from `given`. `refused` is the error of the previous
+/// submission, if any.
 pub(super) fn form(
     shared: &Shared,
     op: &'static Op,
@@ -90,8 +92,8 @@ pub(super) fn form(
             summary { h2.inline { "Reference" } }
             dl.rows {
                 div { dt { "Effect" } dd { (effect(op)) } }
-                div { dt { "Needs" } dd { (op.spec.access.needs()) } }
-                div { dt { "Tool of danube mcp" } dd { code { (tool(op)) } } }
+                div { dt { "Permission" } dd { (op.spec.access.needs()) } }
+                div { dt { "MCP tool" } dd { code { (tool(op)) } } }
             }
             pre.payload tabindex="0" { (help.trim_end()) }
         }

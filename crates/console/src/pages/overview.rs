@@ -1,4 +1,5 @@
-//! The first page: what needs attention before anything else, then what the broker does.
+//! The Overview page: problems that need attention, then broker statistics and the largest
+//! backlogs.
 
 use super::charts;
 use super::topics::{first_steps, table};
@@ -14,7 +15,7 @@ use crate::words::{self, bytes, chip, count, number, reason, sentence, span};
 use maud::{Markup, html};
 use serde_json::json;
 
-/// Topics that are shown.
+/// Number of topics shown in the table of largest backlogs.
 const ROWS: u32 = 10;
 
 pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
@@ -23,7 +24,7 @@ pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
     let total = &data.total;
     let drawn = [
         ("Published", Unit::PerSecond, Some(total.in_per_s), "danube_broker_messages_in_total"),
-        ("Finished", Unit::PerSecond, Some(total.out_per_s), "danube_broker_acks_total"),
+        ("Acknowledged", Unit::PerSecond, Some(total.out_per_s), "danube_broker_acks_total"),
         ("Backlog", Unit::Count, Some(total.backlog as f64), "danube_broker_backlog_messages"),
     ];
     let charts = charts::of_broker(shared, data.now, &drawn).await?;
@@ -32,7 +33,7 @@ pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
         @if data.topics == 0 { (first_steps()) }
         @else {
             section aria-labelledby="now" {
-                h2 #now { "Now" }
+                h2 #now { "Activity" }
                 (charts)
                 (figures(&data))
             }
@@ -47,7 +48,8 @@ pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
     Ok(Page { title, section: "/", live: Some(live), lines: vec![line], ..Page::default() })
 }
 
-/// What is the same of several partitions of a topic is one line.
+/// One entry of the "Needs attention" list. The same problem on several partitions of a topic is
+/// one entry.
 struct Line<'a> {
     first: &'a Attention,
     topic: &'a str,
@@ -80,7 +82,7 @@ fn attention(data: &Status) -> Markup {
         section aria-labelledby="attention" {
             h2 #attention { "Needs attention" }
             @if data.attention.is_empty() {
-                p.calm { (chip(words::Level::Good, "Fine")) " Nothing needs attention." }
+                p.calm { (chip(words::Level::Good, "OK")) " Nothing needs attention." }
             }
             ol.attention {
                 @for one in lines(&data.attention) { (line(&one)) }
@@ -94,22 +96,22 @@ fn attention(data: &Status) -> Markup {
 
 fn line(line: &Line<'_>) -> Markup {
     let (one, known) = (line.first, reason(&line.first.code));
-    // Several partitions are seen together on the page of the topic.
+    // A problem on several partitions links to the page of the whole topic.
     let place = if line.partitions > 1 { line.topic } else { &one.topic };
     let (path, label) = match (&one.subscription, one.code.as_str()) {
-        (_, "dead_letters") => (topic_path(place, &["dead-letters"]), "Read why and replay"),
+        (_, "dead_letters") => (topic_path(place, &["dead-letters"]), "Inspect and replay"),
         (Some(name), code) => {
             let label = match code {
                 "key_blocked" | "blocked" => "Find the message",
-                "no_consumer" | "no_consumer_for_key" => "See who is missing",
-                _ => "See why",
+                "no_consumer" | "no_consumer_for_key" => "View consumers",
+                _ => "View details",
             };
             (topic_path(place, &["subscriptions", name]), label)
         }
-        (None, _) if one.topic.is_empty() => ("/broker".to_owned(), "See the broker"),
-        (None, _) => (topic_path(place, &[]), "See the topic"),
+        (None, _) if one.topic.is_empty() => ("/broker".to_owned(), "View the broker"),
+        (None, _) => (topic_path(place, &[]), "View the topic"),
     };
-    // Dead letters are told as those of their topic.
+    // Show dead letters under the name of their source topic.
     let topic = match one.code.as_str() {
         "dead_letters" => place.strip_suffix("-dlq").unwrap_or(place),
         _ => place,
@@ -129,7 +131,7 @@ fn line(line: &Line<'_>) -> Markup {
                     (sentence(&one.why))
                 }
                 @if line.backlog > 0 && one.code != "dead_letters" {
-                    p.quiet { (count(line.backlog, "message waits", "messages wait")) "." }
+                    p.quiet { (count(line.backlog, "message in the backlog", "messages in the backlog")) "." }
                 }
             }
             a.action href=(path) { (label) }
@@ -139,11 +141,11 @@ fn line(line: &Line<'_>) -> Markup {
 
 fn figures(data: &Status) -> Markup {
     let total = &data.total;
-    let failures = count(data.log.failures, "write failed", "writes failed");
+    let failures = count(data.log.failures, "failed write", "failed writes");
     html! {
         dl.tiles {
             div {
-                dt { "Oldest unfinished" }
+                dt { "Oldest unacknowledged" }
                 dd {
                     @match &data.oldest {
                         Some(oldest) => {
@@ -158,10 +160,10 @@ fn figures(data: &Status) -> Markup {
                     dd.quiet { "offset " (oldest.offset) " of " (oldest.topic) }
                 }
             }
-            div { dt { "With consumers" } dd { (number(total.in_flight)) }
+            div { dt { "In flight" } dd { (number(total.in_flight)) }
                 dd.quiet {
-                    (number(total.waiting)) " wait to be tried again, "
-                    (number(total.blocked)) " block"
+                    (number(total.waiting)) " awaiting retry, "
+                    (number(total.blocked)) " blocked"
                 } }
             div { dt { "Consumers" } dd { (number(total.consumers)) }
                 dd.quiet {
@@ -169,10 +171,10 @@ fn figures(data: &Status) -> Markup {
                     (count(total.subscriptions, "subscription", "subscriptions"))
                 } }
             div { dt { "Topics" } dd { (number(data.topics)) }
-                dd.quiet { (count(total.messages, "message", "messages")) " kept" } }
+                dd.quiet { (count(total.messages, "message", "messages")) " stored" } }
             div { dt { "On disk" } dd { (bytes(data.log.bytes)) }
                 dd.quiet {
-                    @if data.log.failures == 0 { "no write failed" }
+                    @if data.log.failures == 0 { "no failed writes" }
                     @else { (chip(words::Level::Bad, &failures)) }
                 }
             }

@@ -1,4 +1,4 @@
-//! Schemas: subjects, their versions, and what changed between two of them.
+//! The schema pages: subjects, their versions, and a diff between two versions.
 
 use crate::admin::{Answer, known};
 use crate::form;
@@ -13,7 +13,7 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
-/// As much of a fingerprint as tells two versions apart.
+/// Length of the fingerprint prefix shown, which is enough to distinguish versions.
 const FINGERPRINT_LEN: usize = "sha256:".len() + 12;
 
 pub(super) async fn list(shared: &Shared) -> Result<Page, Problem> {
@@ -21,7 +21,8 @@ pub(super) async fn list(shared: &Shared) -> Result<Page, Problem> {
         shared.admin.read::<Vec<Subject>>(("schemas", "list-subjects"), json!({})).await?;
     let body = html! {
         @if data.is_empty() {
-            p.notice { "No schema is registered. With one, a topic's messages are checked before they are stored, and this console can read Avro and Protobuf." }
+            p.notice { "No schemas are registered. With a schema, a topic validates messages before \
+                 storing them, and the console can decode Avro and Protobuf." }
         } @else {
             table.cards {
                 (heads("Subjects", &["Subject", "Type", "#Latest version", "Compatibility"]))
@@ -78,9 +79,9 @@ pub(super) async fn one(
         }
         div.actions {
             (form::link(known(("schemas", "register")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Register a version"))
-            (form::link(known(("schemas", "check")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Check a version first"))
-            (form::link(known(("schemas", "set-compatibility")), &[("subject", subject)], &here, "Change what is compatible"))
-            (form::link(known(("schemas", "history")), &[("subject", subject)], &here, "Who changed it"))
+            (form::link(known(("schemas", "check")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Check compatibility"))
+            (form::link(known(("schemas", "set-compatibility")), &[("subject", subject)], &here, "Set the compatibility mode"))
+            (form::link(known(("schemas", "history")), &[("subject", subject)], &here, "History"))
             (form::link(known(("schemas", "delete")), &[("subject", subject)], "/schemas", "Delete a version …"))
         }
     };
@@ -132,15 +133,16 @@ fn choose(here: &str, versions: &[ListedVersion], old: Option<u32>, new: u32) ->
     }
 }
 
-/// What a subject asks of its next version.
+/// Describes a subject's compatibility mode.
 fn promise(mode: &str) -> Markup {
     match mode {
-        "none" => html! { "new versions may be anything" },
+        "none" => html! { "no compatibility check" },
         mode => html! { "new versions must be " strong { (mode) } " compatible" },
     }
 }
 
-/// JSON with a line per member, so that a difference is where it is; anything else as it is.
+/// Pretty-prints a JSON schema definition so that it can be compared line by line. Other formats
+/// are returned unchanged.
 fn laid_out(definition: &str) -> String {
     match serde_json::from_str::<Value>(definition) {
         Ok(_) => crate::payload::lay_out(definition),
@@ -148,11 +150,11 @@ fn laid_out(definition: &str) -> String {
     }
 }
 
-/// Lines with what went and what came, told by a sign as well as by colour.
+/// Renders a line diff, with changes marked by `+` and `-` as well as by colour.
 fn difference(old: &str, new: &str) -> Markup {
     let diff = TextDiff::from_lines(old, new);
     html! {
-        @if old == new { p.quiet { "The two are the same." } }
+        @if old == new { p.quiet { "The two versions are the same." } }
         pre.payload.diff tabindex="0" {
             @for change in diff.iter_all_changes() {
                 @let text = change.value().trim_end_matches('\n');

@@ -1,4 +1,5 @@
-//! Moving a cursor: where to, and what that means, before it is done.
+//! The Seek page: choose a new cursor position for a subscription, preview the effect, then move
+//! the cursor.
 
 use super::messages::{place, position};
 use super::trail_of_topic;
@@ -39,12 +40,12 @@ pub(super) async fn show(
             let fields = [("topic", topic), ("subscription", subscription), ("to", to.as_str())];
             html! {
                 section aria-labelledby="means" {
-                    h2 #means { "What that means" }
+                    h2 #means { "Preview" }
                     @for part in &sought.data.partitions { (meaning(&described.data, part)) }
                     @if let Some(message) = &next { (message_there(message)) }
                     div.actions {
                         (button(shared, op, &fields, &then, "Move the cursor …"))
-                        a.action href=(then) { "Leave it where it is" }
+                        a.action href=(then) { "Cancel" }
                     }
                 }
             }
@@ -57,23 +58,16 @@ pub(super) async fn show(
     };
     let mut trail = trail_of_topic(topic);
     trail.push((subscription.to_owned(), topic_path(topic, &["subscriptions", subscription])));
-    Ok(Page {
-        title: "Go back or skip".to_owned(),
-        section: "/topics",
-        trail,
-        body,
-        lines,
-        ..Page::default()
-    })
+    Ok(Page { title: "Seek".to_owned(), section: "/topics", trail, body, lines, ..Page::default() })
 }
 
-/// Where it stands now.
+/// Renders a subscription's current cursor and backlog in each partition.
 fn standing(topic: &Topic, subscription: &str) -> Markup {
     let each = topic.subscriptions.iter().filter(|known| known.name == subscription);
     html! {
         table.cards {
             (heads(
-                "Where the subscription stands",
+                "Current position of the subscription",
                 &["Partition", "#Cursor", "#First offset", "#Next offset", "#Backlog"],
             ))
             tbody { @for known in each {
@@ -98,7 +92,7 @@ fn form(request: &Request, topic: &str, subscription: &str) -> Markup {
         ("latest", "the latest"),
     ];
     let here = topic_path(topic, &["subscriptions", subscription, "seek"]);
-    place(request, &here, "Go on from", &words, "Preview")
+    place(request, &here, "Move the cursor to", &words, "Preview")
 }
 
 fn meaning(topic: &Topic, part: &crate::model::SoughtPartition) -> Markup {
@@ -110,18 +104,19 @@ fn meaning(topic: &Topic, part: &crate::model::SoughtPartition) -> Markup {
             strong { (part.topic) } ": "
             @if let Some(error) = &part.error { (error) }
             @else if new < old {
-                "back from " (number(old)) " to " (number(new)) ": "
-                (count(old - new, "message comes", "messages come")) " again that came before."
+                "moves back from " (number(old)) " to " (number(new)) ": "
+                (count(old - new, "message is", "messages are")) " delivered again."
             } @else if new > old {
-                "on from " (number(old)) " to " (number(new)) ": up to "
-                (count(new - old, "message counts", "messages count")) " as finished and is never delivered to this subscription."
-            } @else { "it stays at " (number(old)) "; what is out unacknowledged comes again." }
-            " Then " (count(left, "message lies", "messages lie")) " ahead. What is out unacknowledged is void, and failed attempts are forgotten."
+                "moves forward from " (number(old)) " to " (number(new)) ": up to "
+                (count(new - old, "message is", "messages are")) " treated as acknowledged and never delivered to this subscription."
+            } @else { "stays at " (number(old)) "; unacknowledged messages are delivered again." }
+            " That leaves " (count(left, "message", "messages")) " after the cursor. Unacknowledged deliveries are cancelled, and attempt counts are reset."
         }
     }
 }
 
-/// The first message that would come.
+/// Fetches the first message that would be delivered after the seek. Returns `None` if the topic
+/// has several partitions.
 async fn first(shared: &Shared, sought: &Sought) -> Result<Option<Message>, Problem> {
     let [part] = sought.partitions.as_slice() else { return Ok(None) };
     let asked =
@@ -133,7 +128,7 @@ async fn first(shared: &Shared, sought: &Sought) -> Result<Option<Message>, Prob
 fn message_there(message: &Message) -> Markup {
     html! {
         p.quiet {
-            "The first message is then offset " (message.offset) ", published " (time(message.publish_time))
+            "The first message delivered will be offset " (message.offset) ", published " (time(message.publish_time))
             @if let Some(key) = &message.routing_key { ", key " (key) } ":"
         }
         pre.payload tabindex="0" { (Body::of(message).short()) }

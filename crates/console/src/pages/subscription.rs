@@ -1,5 +1,5 @@
-//! One subscription: the reason why it does not move, in a sentence, with what can be done about
-//! it; then who reads, what fails, and what the policy says.
+//! The page of one subscription: its delivery status with remedies, its consumers, its failing
+//! messages and its failure policy.
 
 use super::trail_of_topic;
 use crate::admin::{Answer, known};
@@ -25,12 +25,12 @@ pub(super) async fn show(shared: &Shared, topic: &str, name: &str) -> Result<Pag
         described.data.subscriptions.iter().filter(|known| known.name == name).collect();
     let Some(first) = each.first() else {
         return Err(Problem::not_found(format!("topic `{topic}` has no subscription `{name}`"))
-            .next("the topic's page shows which it has"));
+            .next("the topic's page lists its subscriptions"));
     };
     let now = shared_now();
     let letters = letters(first);
     let has_letters = match each.iter().any(|one| is_blocked(one)) {
-        // Only where somebody is offered to send messages there.
+        // The dead-letter topic matters only when the page offers to dead-letter a blocked message.
         true => has_topic(shared, &letters).await?,
         false => true,
     };
@@ -59,7 +59,8 @@ pub(super) async fn show(shared: &Shared, topic: &str, name: &str) -> Result<Pag
     })
 }
 
-/// Of several partitions one for each reason, the most urgent first.
+/// Selects the partitions whose status is shown, most urgent first: every blocked partition, and
+/// one partition for each other problem.
 fn urgent<'a>(each: &[&'a Subscription]) -> Vec<&'a Subscription> {
     let mut sorted = each.to_vec();
     sorted.sort_by_key(|one| {
@@ -76,7 +77,7 @@ fn urgent<'a>(each: &[&'a Subscription]) -> Vec<&'a Subscription> {
     told
 }
 
-/// Where dead letters of a subscription go, or would go.
+/// The dead-letter topic that a subscription uses or would use, and whether it exists.
 struct Letters<'a> {
     name: &'a str,
     is_there: bool,
@@ -100,17 +101,19 @@ async fn has_topic(shared: &Shared, name: &str) -> Result<bool, Problem> {
     }
 }
 
-/// The present moment, in milliseconds since 1970; only to say how long ago something was.
+/// Returns the wall-clock time in milliseconds since the Unix epoch. Used only to display relative
+/// times.
 fn shared_now() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The reason, big; what it means; what can be done.
+/// Renders the status panel of one partition: why delivery is not progressing, and what the
+/// operator can do.
 fn why(shared: &Shared, topic: &str, one: &Subscription, to: &Letters<'_>, now: u64) -> Markup {
     let blocking = one.failing.iter().find(|failing| failing.blocked);
     let code = match (blocking, one.why_code.as_str()) {
-        // That nobody is connected is no reason to keep silent about what blocks.
+        // A blocking message takes precedence over other reasons, such as having no consumer.
         (Some(_), code) if !matches!(code, "key_blocked" | "blocked") => "blocked",
         (_, code) => code,
     };
@@ -122,7 +125,7 @@ fn why(shared: &Shared, topic: &str, one: &Subscription, to: &Letters<'_>, now: 
         Level::Good => "why good",
     };
     html! {
-        section class=(class) aria-label="Why it does not move" {
+        section class=(class) aria-label="Delivery status" {
             p { (chip(known_reason.level, known_reason.word)) @if one.topic != topic { " on partition " (partition(&one.topic)) } }
             p.because {
                 @match blocking {
@@ -153,7 +156,7 @@ fn figures(each: &[&Subscription]) -> Markup {
             div { dt { "Retrying" } dd { (number(sum(|one| one.waiting))) } }
             div { dt { "Blocked" } dd { (number(sum(|one| one.blocked))) } }
             @if let [one] = each { div { dt { "Cursor" } dd { (number(one.cursor)) } } }
-            @if unmatched > 0 { div { dt { "Skipped: no filter" } dd { (number(unmatched)) } } }
+            @if unmatched > 0 { div { dt { "Skipped: no matching filter" } dd { (number(unmatched)) } } }
             @if dropped > 0 { div { dt { "Dropped" } dd { (number(dropped)) } } }
         }
     }
@@ -165,8 +168,8 @@ fn partitions(each: &[&Subscription]) -> Markup {
             h2 #partitions { "Partitions" }
             table.cards {
                 (heads(
-                    "Where the subscription stands in each partition",
-                    &["Partition", "#Cursor", "#Backlog", "#In flight", "#Retrying", "#Blocked", "Now"],
+                    "Subscription status by partition",
+                    &["Partition", "#Cursor", "#Backlog", "#In flight", "#Retrying", "#Blocked", "Status"],
                 ))
                 tbody { @for one in each {
                     @let why = reason(&one.why_code);
@@ -177,7 +180,7 @@ fn partitions(each: &[&Subscription]) -> Markup {
                         (figure("In flight", &number(one.in_flight)))
                         (figure("Retrying", &number(one.waiting)))
                         (figure("Blocked", &number(one.blocked)))
-                        td.chips data-label="Now" { (chip(why.level, why.word)) }
+                        td.chips data-label="Status" { (chip(why.level, why.word)) }
                     }
                 } }
             }
@@ -185,13 +188,14 @@ fn partitions(each: &[&Subscription]) -> Markup {
     }
 }
 
-/// "Blocked since 12:03:05 by offset 41, key order-7, after 6 attempts; the last reason was …"
+/// Describes a blocking message: "Blocked since 12:03:05 by offset 41, key order-7, after 6
+/// attempts; the last reason was …".
 fn blocked(one: &Subscription, failing: &Failing, now: u64) -> Markup {
     let path = topic_path(&one.topic, &["messages", &failing.offset.to_string()]);
     html! {
         "Blocked "
         @if let Some(at) = failing.blocked_since { "since " (clock(at)) " (" (span(now.saturating_sub(at))) ") " }
-        @else { "since before the broker's last start " }
+        @else { "since before the last broker restart " }
         "by " a href=(path) { "offset\u{a0}" (failing.offset) }
         @if let Some(key) = &failing.key { ", key " code { (key) } }
         ", after " (count(failing.attempts.into(), "attempt", "attempts"))
@@ -206,7 +210,7 @@ fn again(failing: &Failing, now: u64) -> Markup {
         @if let Some(key) = &failing.key { ", key " code { (key) } }
         ", failed " (count(failing.attempts.into(), "time", "times"))
         @if !failing.reason.is_empty() { "; the last reason was: " q { (failing.reason) } }
-        @if let Some(at) = failing.due_at { "; it comes again in " (span(at.saturating_sub(now))) } "."
+        @if let Some(at) = failing.due_at { "; next attempt in " (span(at.saturating_sub(now))) } "."
     }
 }
 
@@ -227,15 +231,15 @@ fn remedies(shared: &Shared, one: &Subscription, failing: &Failing, to: &Letters
         div.actions {
             a.action href=(topic_path(&one.topic, &["messages", &offset])) { "Read the message" }
             @if to.is_there {
-                (button(shared, known(("topics", "set-failure-policy")), &dead_letter, &here, "Send it to the dead letters"))
+                (button(shared, known(("topics", "set-failure-policy")), &dead_letter, &here, "Move to the dead-letter topic"))
             } @else {
-                (button(shared, known(("topics", "create")), &[("topic", to.name), ("intent", "event_stream")], &here, "Create the dead-letter topic, to send it there"))
+                (button(shared, known(("topics", "create")), &[("topic", to.name), ("intent", "event_stream")], &here, "Create the dead-letter topic first"))
             }
             @if one.cursor == failing.offset { a.action href=(skip) { "Move the cursor past it …" } }
         }
         p.quiet {
-            "Sending it to the dead letters sets the failure policy of this subscription to "
-            code { "dead_letter" } ": what blocks now and what fails from now on is copied to " (to.name) ", where it can be mended and replayed."
+            "Dead-lettering the message sets the failure policy of this subscription to "
+            code { "dead_letter" } ". Blocked messages and future permanent failures are copied to " (to.name) ", where they can be edited and replayed."
         }
     }
 }
@@ -246,7 +250,7 @@ fn failing(each: &[&Subscription], now: u64) -> Markup {
             h2 #failing { "Failing messages" }
             table.cards {
                 (heads(
-                    "Messages that failed and are not finished",
+                    "Unacknowledged messages that have failed",
                     &["Message", "Key", "State", "#Attempts", "Last reason"],
                 ))
                 tbody { @for one in each { @for failing in &one.failing {
@@ -268,16 +272,16 @@ fn failing(each: &[&Subscription], now: u64) -> Markup {
 
 fn state(failing: &Failing, now: u64) -> Markup {
     match (failing.blocked, failing.blocked_since, failing.due_at) {
-        (true, Some(at), _) => html! { (chip(Level::Bad, "Blocks")) " since " (clock(at)) },
-        (true, None, _) => chip(Level::Bad, "Blocks"),
+        (true, Some(at), _) => html! { (chip(Level::Bad, "Blocked")) " since " (clock(at)) },
+        (true, None, _) => chip(Level::Bad, "Blocked"),
         (false, _, Some(at)) => html! {
-            (chip(Level::Calm, "Waits")) " again in " (span(at.saturating_sub(now)))
+            (chip(Level::Calm, "Retrying")) " in " (span(at.saturating_sub(now)))
         },
-        (false, _, None) => chip(Level::Calm, "Under way"),
+        (false, _, None) => chip(Level::Calm, "In progress"),
     }
 }
 
-/// Consumers by name: one that works on several partitions is one.
+/// Renders the consumer table. A consumer attached to several partitions is one row.
 fn consumers(first: &Subscription, each: &[&Subscription]) -> Markup {
     let mut by_name: BTreeMap<&str, Vec<&Consumer>> = BTreeMap::new();
     for consumer in each.iter().flat_map(|one| &one.consumers) {
@@ -287,10 +291,10 @@ fn consumers(first: &Subscription, each: &[&Subscription]) -> Markup {
         section aria-labelledby="consumers" {
             h2 #consumers { "Consumers" }
             @if by_name.is_empty() {
-                p.notice { "No consumer has come yet. Start one: " (links::consume(base(&first.topic), &first.name)) }
+                p.notice { "No consumer has connected yet. Start one: " (links::consume(base(&first.topic), &first.name)) }
             } @else {
                 table.cards {
-                    (heads("Consumers and what they hold", &["Consumer", "State", "#Holds", "Keys"]))
+                    (heads("Consumers and their in-flight messages", &["Consumer", "State", "#In flight", "Keys"]))
                     tbody { @for (name, parts) in &by_name { (consumer(name, parts)) } }
                 }
             }
@@ -310,14 +314,14 @@ fn consumer(name: &str, parts: &[&Consumer]) -> Markup {
             th scope="row" {
                 (name)
                 @if let Some(pattern) = parts.iter().find_map(|part| part.pattern.as_deref()) {
-                    span.under { "works for all of " a href=(with_query("/topics", &[("search", pattern)])) { (pattern) } }
+                    span.under { "subscribed to the pattern " a href=(with_query("/topics", &[("search", pattern)])) { (pattern) } }
                 }
             }
             td.chips data-label="State" {
-                @if connected > 0 { (chip(Level::Good, "Connected")) } @else { (chip(Level::Warn, "Away")) }
+                @if connected > 0 { (chip(Level::Good, "Connected")) } @else { (chip(Level::Warn, "Disconnected")) }
                 @if parts.len() > 1 { span.under { "on " (connected) " partitions" } }
             }
-            (figure("Holds", &number(held)))
+            (figure("In flight", &number(held)))
             td data-label="Keys" { @if keys.is_empty() { "all" } @else { (keys.join(", ")) } }
         }
     }
@@ -331,25 +335,25 @@ fn actions(shared: &Shared, topic: &str, one: &Subscription) -> Markup {
     let letters = one.failure_policy.as_ref().and_then(|known| known.dead_letter_topic.as_deref());
     html! {
         div.actions {
-            a.action href=(from) { "Unfinished messages" }
+            a.action href=(from) { "Unacknowledged messages" }
             @if let Some(letters) = letters { a.action href=(topic_path(letters, &["dead-letters"])) { "Dead letters" } }
-            a.action href=(topic_path(topic, &["subscriptions", &one.name, "seek"])) { "Go back or skip …" }
-            (form::link(known(("topics", "set-dispatch-config")), &names, &here, "Change how many are in flight"))
+            a.action href=(topic_path(topic, &["subscriptions", &one.name, "seek"])) { "Seek …" }
+            (form::link(known(("topics", "set-dispatch-config")), &names, &here, "Change the in-flight limit"))
             (button(shared, known(("topics", "unsubscribe")), &names, &back, "Remove the subscription …"))
         }
     }
 }
 
-/// What becomes of a message that fails, in a sentence; the settings behind it.
+/// Renders a summary of the subscription's failure policy, and its settings.
 fn failures(topic: &str, name: &str, of: &Explained) -> Markup {
     let here = topic_path(topic, &["subscriptions", name]);
     let names = [("topic", topic), ("subscription", name)];
     html! {
         section aria-labelledby="policy" {
-            h2 #policy { "When a message fails" }
+            h2 #policy { "Failure policy" }
             @if let Some(said) = &of.failures { p.lead { (sentence(said)) } }
-            div.actions { (form::link(known(("topics", "set-failure-policy")), &names, &here, "Change what happens")) }
-            (super::topic::settings("Every setting", &of.settings, false))
+            div.actions { (form::link(known(("topics", "set-failure-policy")), &names, &here, "Change the failure policy")) }
+            (super::topic::settings("All settings", &of.settings, false))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tasks: what runs, where, since when, how far, and what waits for what. All that are unfinished, or one tree.
+//! The Tasks page: state, worker and progress of all unfinished tasks, or of one task tree.
 
 use crate::admin::{Answer, known};
 use crate::form::{self, button};
@@ -66,10 +66,10 @@ fn table(shared: &Shared, found: &Tasks, here: &str) -> Markup {
     let counts = STATES.iter().filter_map(|state| Some((*state, *found.states.get(*state)?)));
     html! {
         p { @for (state, count) in counts { (chip(level(state), &format!("{} {}", number(count), word(state)))) " " } }
-        @if found.tasks.is_empty() { p { "No such tasks at the moment. A task is a message of a topic with the intent task_queue." } }
+        @if found.tasks.is_empty() { p { "No matching tasks. A task is a message in a topic with the intent task_queue." } }
         @else {
             table.cards {
-                (heads("Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "What to do"]))
+                (heads("Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "Actions"]))
                 tbody { @for task in &found.tasks { (row(shared, task, here)) } }
             }
         }
@@ -105,7 +105,7 @@ fn row(shared: &Shared, task: &Task, here: &str) -> Markup {
                 @if let Some(at) = task.reported { (task.status.as_deref().unwrap_or("checkpoint")) span.under { (moment(at)) } }
                 @else { "—" }
             }
-            td.doing data-label="What to do" {
+            td.doing data-label="Actions" {
                 @if tree != here { a.action href=(tree) { "Tree" } }
                 @if !has_ended(&task.state) {
                     @if task.state == "parked" { (form::link(known(("tasks", "resume")), &this, here, "Resume …")) }

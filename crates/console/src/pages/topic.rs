@@ -1,5 +1,5 @@
-//! One topic: what it is for, what it does now, its subscriptions with the reason why each does
-//! not move; and on a page beside it every setting with where it comes from.
+//! The pages of one topic: its status (intent, rates, subscriptions, blocked messages, partitions)
+//! and its settings.
 
 use super::{Place, charts, topics, trail_to};
 use crate::admin::{Answer, known};
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 pub(super) async fn show(shared: &Shared, name: &str) -> Result<Page, Problem> {
     let Answer { data, line } = describe(shared, name).await?;
-    // The search is for what has this in its name: the topic is the first that is called so.
+    // The search matches substrings. Sorting by name puts the exact match among the first rows.
     let wanted = json!({"search": name, "sort": "name", "limit": 5});
     let status: Answer<Status> = shared.admin.read(("", "overview"), wanted).await?;
     let parts = match data.partitions.as_slice() {
@@ -40,7 +40,7 @@ pub(super) async fn show(shared: &Shared, name: &str) -> Result<Page, Problem> {
         title: data.topic.clone(),
         section: "/topics",
         trail: trail_to(name),
-        tabs: Place::of(&data).tabs("Now"),
+        tabs: Place::of(&data).tabs("Status"),
         live: Some(live),
         body: next_steps(&data),
         lines: vec![line],
@@ -48,26 +48,26 @@ pub(super) async fn show(shared: &Shared, name: &str) -> Result<Page, Problem> {
     })
 }
 
-/// What there is to say of a topic.
+/// Runs `topics describe` for the topic `name`.
 pub(super) async fn describe(shared: &Shared, name: &str) -> Result<Answer<Topic>, Problem> {
     shared.admin.read(("topics", "describe"), json!({"topic": name})).await
 }
 
-/// Rates and messages, where the broker's overview has the topic.
+/// Renders a topic's intent, durability, charts and counters.
 fn now(data: &Topic, charts: &Markup, figures: &Figures, letters: u64) -> Markup {
     let kept: u64 = data.partitions.iter().map(|part| part.messages()).sum();
     html! {
         p.lead {
             @match &data.intent {
                 Some(known) => { strong { (purpose(&known.intent)) } ". " (intent(&known.intent)) },
-                None => "Made without saying what it is for.",
+                None => "Created without an intent.",
             }
             @if data.is_kept() { " An acknowledged publish " } @else { " Its messages are " }
             (survives(&data.delivery, &data.wal_sync_mode, &data.persistence)) "."
         }
         (charts)
         dl.tiles {
-            @if data.is_kept() { div { dt { "Messages kept" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(kept)) } } } }
+            @if data.is_kept() { div { dt { "Messages stored" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(kept)) } } } }
             @if let Some(path) = data.dead_letters().map(|name| topic_path(&name, &["dead-letters"])) {
                 div { dt { "Dead letters" } dd { a href=(path) { (number(letters)) } } }
             }
@@ -87,14 +87,15 @@ fn subscriptions(data: &Topic) -> Markup {
             h2 #subscriptions { "Subscriptions" }
             @if whole.is_empty() {
                 p.notice {
-                    "Nobody has subscribed yet. A consumer makes its subscription when it first comes: "
+                    "No subscriptions yet. A consumer creates its subscription when it first \
+                     connects: "
                     (links::consume(&data.topic, "my-service"))
                 }
             } @else {
                 table.cards {
                     (heads(
-                        "Subscriptions, and why each does not move",
-                        &["Subscription", "#Backlog", "#In flight", "#Retrying", "#Blocked", "#Consumers", "Now"],
+                        "Subscriptions and their delivery status",
+                        &["Subscription", "#Backlog", "#In flight", "#Retrying", "#Blocked", "#Consumers", "Status"],
                     ))
                     tbody { @for (name, parts) in &whole { (subscription(data, name, parts)) } }
                 }
@@ -103,7 +104,8 @@ fn subscriptions(data: &Topic) -> Markup {
     }
 }
 
-/// A subscription over all partitions, with what is most urgent among them.
+/// Renders the table row of a subscription: totals over all partitions, and the most urgent status
+/// among them.
 fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
     let sum = |of: fn(&Subscription) -> u64| number(parts.iter().map(|part| of(part)).sum());
     let connected = |part: &Subscription| part.consumers.iter().filter(|one| one.connected).count();
@@ -123,7 +125,7 @@ fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
             (figure("Retrying", &sum(|part| part.waiting)))
             (figure("Blocked", &sum(|part| part.blocked)))
             td.n data-label="Consumers" { (parts.iter().map(|part| connected(part)).max().unwrap_or(0)) }
-            td.chips data-label="Now" {
+            td.chips data-label="Status" {
                 (chip(why.level, why.word))
                 @if alike < parts.len() { " on " (alike) " of " (parts.len()) " partitions" }
                 @if why.level != Level::Good { span.under { (sentence(&urgent.why)) } }
@@ -144,7 +146,7 @@ fn failing(data: &Topic) -> Markup {
                 h2 #blocked { "Blocked keys and messages" }
                 table.cards {
                     (heads(
-                "Messages that block",
+                "Blocking messages",
                 &["Message", "Key", "Subscription", "Since", "#Attempts", "Last reason"],
             ))
                     tbody {
@@ -156,7 +158,7 @@ fn failing(data: &Topic) -> Markup {
                                 td data-label="Since" {
                                     @match failing.blocked_since {
                                         Some(at) => (clock(at)),
-                                        None => "before the last start",
+                                        None => "before the last restart",
                                     }
                                 }
                                 td.n data-label="Attempts" { (failing.attempts) }
@@ -170,14 +172,14 @@ fn failing(data: &Topic) -> Markup {
     }
 }
 
-/// What can be done on the way; on a topic that is new, what to do first.
+/// Renders a topic's action buttons, and a hint on publishing if the topic is empty.
 fn next_steps(data: &Topic) -> Markup {
     let here = topic_path(&data.topic, &[]);
     let topic = [("topic", data.topic.as_str())];
     let is_new = data.is_kept() && data.partitions.iter().all(|part| part.next_offset == 0);
     html! {
         @if is_new {
-            p.notice { "It is empty. Send it something: " (links::produce(&data.topic)) }
+            p.notice { "This topic is empty. Send a message: " (links::produce(&data.topic)) }
         }
         div.actions {
             (form::link(known(("topics", "publish")), &topic, &here, "Publish a message"))
@@ -192,8 +194,8 @@ fn partitions(data: &Topic, rows: &[Row]) -> Markup {
             h2 #partitions { "Partitions" }
             table.cards {
                 (heads(
-                    "Partitions and their figures",
-                    &["Partition", "#Published", "#Finished", "#Backlog", "#First offset", "#Next offset"],
+                    "Partition statistics",
+                    &["Partition", "#Published", "#Acknowledged", "#Backlog", "#First offset", "#Next offset"],
                 ))
                 tbody {
                     @for part in &data.partitions {
@@ -201,7 +203,7 @@ fn partitions(data: &Topic, rows: &[Row]) -> Markup {
                         tr {
                             th scope="row" { a href=(topic_path(&part.name, &[])) { (partition(&part.name)) } }
                             (figure("Published", &rate(figures.map_or(0.0, |now| now.in_per_s))))
-                            (figure("Finished", &rate(figures.map_or(0.0, |now| now.out_per_s))))
+                            (figure("Acknowledged", &rate(figures.map_or(0.0, |now| now.out_per_s))))
                             (figure("Backlog", &number(figures.map_or(0, |now| now.backlog))))
                             (figure("First offset", &number(part.start_offset)))
                             (figure("Next offset", &number(part.next_offset)))
@@ -213,7 +215,8 @@ fn partitions(data: &Topic, rows: &[Row]) -> Markup {
     }
 }
 
-/// Every setting of a topic, with where it comes from, and what can be changed.
+/// Builds a topic's Settings tab: each setting with its source, and the actions that change the
+/// topic.
 pub(super) async fn settings_page(shared: &Shared, name: &str) -> Result<Page, Problem> {
     let Answer { data, .. } = describe(shared, name).await?;
     let wanted = json!({"topic": name});
@@ -242,8 +245,8 @@ fn actions(shared: &Shared, data: &Topic) -> Markup {
         div.actions {
             (form::link(known(("topics", "configure")), &topic, &here, "Change settings"))
             (form::link(known(("topics", "configure-schema")), &topic, &here, "Set a schema"))
-            (button(known(("topics", "unload")), &here, "Restart it"))
-            @if data.is_kept() { (button(known(("topics", "purge")), &here, "Remove its messages …")) }
+            (button(known(("topics", "unload")), &here, "Unload the topic"))
+            @if data.is_kept() { (button(known(("topics", "purge")), &here, "Purge messages …")) }
             (button(known(("topics", "delete")), "/topics", "Delete the topic …"))
         }
     }
@@ -252,10 +255,10 @@ fn actions(shared: &Shared, data: &Topic) -> Markup {
 fn meaning(data: &Topic, explained: &Explanation) -> Markup {
     html! {
         section aria-labelledby="meaning" {
-            h2 #meaning { "What holds" }
+            h2 #meaning { "Guarantees" }
             dl.rows {
-                div { dt { "A publish" } dd { (sentence(&explained.publish)) } }
-                div { dt { "An ack" } dd { (sentence(&explained.ack)) } }
+                div { dt { "Publish" } dd { (sentence(&explained.publish)) } }
+                div { dt { "Ack" } dd { (sentence(&explained.ack)) } }
                 @for (name, of) in &explained.subscriptions {
                     @if let Some(failures) = &of.failures {
                         div { dt { "Failures in " (name) } dd { (sentence(failures)) } }
@@ -277,19 +280,19 @@ fn meaning(data: &Topic, explained: &Explanation) -> Markup {
     }
 }
 
-/// Settings with where each comes from.
+/// Renders a collapsible table of settings with the source of each value.
 pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Markup {
     html! {
         details open[is_open] {
             summary { h2.inline { (title) } }
             table.cards {
-                (heads(title, &["Setting", "Value", "From"]))
+                (heads(title, &["Setting", "Value", "Source"]))
                 tbody {
                     @for setting in settings {
                         tr {
                             th scope="row" { (setting.name) }
                             td data-label="Value" { (setting.value) @if shows_unit(setting) { " " (setting.unit) } }
-                            td data-label="From" { (origin(&setting.origin)) }
+                            td data-label="Source" { (origin(&setting.origin)) }
                         }
                     }
                 }
@@ -298,13 +301,14 @@ pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Mark
     }
 }
 
-/// The name of a time ends in its unit already.
+/// Checks whether to show a unit after a setting's value. Durations need none, because their names
+/// end in the unit.
 fn shows_unit(setting: &Setting) -> bool {
     let is_number = setting.value.bytes().all(|byte| byte.is_ascii_digit());
     is_number && !setting.unit.is_empty() && setting.unit != "ms"
 }
 
-/// What somebody set is told from what is inherited.
+/// Renders the source of a setting, highlighting overrides to set them apart from inherited values.
 fn origin(origin: &str) -> Markup {
     match origin {
         "override" => chip(Level::Calm, "override"),

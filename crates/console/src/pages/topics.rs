@@ -1,5 +1,5 @@
-//! All topics: searched, sorted and cut into pages by the broker, so that ten thousand of them are
-//! as quick as ten.
+//! The topic list. The broker does the searching, sorting and paging, so the page stays fast with
+//! ten thousand topics.
 
 use crate::admin::Answer;
 use crate::layout::Page;
@@ -12,20 +12,20 @@ use crate::words::{Level, chip, count, intent, number, purpose, rate, survives};
 use maud::{Markup, html};
 use serde_json::json;
 
-/// Topics of one page.
+/// Number of topics per page.
 const ROWS: u64 = 50;
-/// Partitions that are shown below their topic.
+/// Maximum number of partitions shown below an expanded topic.
 const PARTITIONS_MAX: u32 = 500;
 
-/// What topics can be sorted by, and what that is called.
+/// The sort orders of the topic list, as (query value, label).
 const ORDERS: &[(&str, &str)] = &[
     ("name", "name"),
     ("backlog", "backlog"),
     ("in", "published per second"),
-    ("out", "finished per second"),
+    ("out", "acknowledged per second"),
     ("blocked", "blocked messages"),
     ("consumers", "consumers"),
-    ("messages", "messages kept"),
+    ("messages", "messages stored"),
 ];
 
 pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Problem> {
@@ -77,13 +77,13 @@ pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
     })
 }
 
-/// A topic whose partitions are shown below it.
+/// A topic whose row is expanded to show its partitions.
 pub(super) struct Open<'a> {
     topic: &'a str,
     rows: Vec<Row>,
 }
 
-/// The partitions of a topic, with the figures of each.
+/// Fetches the statistics of each partition of `topic`, ordered by partition number.
 pub(super) async fn partitions(shared: &Shared, topic: &str) -> Result<Vec<Row>, Problem> {
     let wanted =
         json!({"search": format!("{topic}-part-"), "sort": "name", "limit": PARTITIONS_MAX});
@@ -94,7 +94,8 @@ pub(super) async fn partitions(shared: &Shared, topic: &str) -> Result<Vec<Row>,
     Ok(rows)
 }
 
-/// This page as it was asked for, with one pair more or less.
+/// Returns the URL of the topic list with the current search, sort and page parameters. `more` adds
+/// or replaces one parameter.
 fn here(request: &Request, more: Option<(&str, &str)>) -> String {
     let kept = ["search", "namespace", "sort", "page"].into_iter();
     let kept = kept.filter(|name| more.is_none_or(|(new, _)| new != *name));
@@ -103,7 +104,7 @@ fn here(request: &Request, more: Option<(&str, &str)>) -> String {
     with_query("/topics", &pairs)
 }
 
-/// The name by which a row is found on the page.
+/// Returns the HTML id of a topic's table row.
 fn anchor(topic: &str) -> String {
     topic.trim_start_matches('/').replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
@@ -130,29 +131,29 @@ fn nothing(data: &Status, is_searched: bool) -> Markup {
     html! {
         @if data.topics == 0 { (first_steps()) }
         @else if data.found == 0 && is_searched {
-            p.notice { "No topic is called like that. " a href="/topics" { "Show all" } }
+            p.notice { "No topics match. " a href="/topics" { "Show all" } }
         } @else {
-            p.notice { "This page is past the end. " a href="/topics" { "Back to the first" } }
+            p.notice { "This page is past the end. " a href="/topics" { "Go to the first page" } }
         }
     }
 }
 
-/// What to do with a broker that has nothing yet.
+/// Renders the getting-started steps for a broker that has no topics.
 pub(super) fn first_steps() -> Markup {
     html! {
         section.steps aria-labelledby="begin" {
-            h2 #begin { "There is no topic yet" }
+            h2 #begin { "There are no topics yet" }
             ol {
-                li { "Create one, and say what it is for: " a.action.main href="/topics/new" { "Create a topic" } }
-                li { "Let somebody listen: " (links::consume("/default/orders", "my-service")) }
-                li { "Send it something: " (links::produce("/default/orders")) }
+                li { "Choose a name and an intent: " a.action.main href="/topics/new" { "Create a topic" } }
+                li { "Start a consumer: " (links::consume("/default/orders", "my-service")) }
+                li { "Send a message: " (links::produce("/default/orders")) }
             }
         }
     }
 }
 
-/// Topics with their figures; one may be open. `toggle` says where the partitions of a topic are
-/// shown, or not any more.
+/// Renders the topic table. `open` is the expanded topic, and `toggle` returns the URL that expands
+/// or collapses a topic.
 pub(super) fn table<'a>(
     rows: impl Iterator<Item = &'a Row>,
     open: Option<&Open<'_>>,
@@ -161,8 +162,8 @@ pub(super) fn table<'a>(
     html! {
         table.cards {
             (heads(
-                "Topics and their figures",
-                &["Topic", "For", "#Published", "#Finished", "#Backlog", "#In flight", "#Consumers", "State"],
+                "Topic statistics",
+                &["Topic", "Intent", "#Published", "#Acknowledged", "#Backlog", "#In flight", "#Consumers", "State"],
             ))
             tbody { @for row in rows {
                 (line(row, open, toggle))
@@ -194,10 +195,10 @@ fn line(row: &Row, open: Option<&Open<'_>>, toggle: Option<&dyn Fn(&str) -> Stri
                     None => span.under { (partitions) },
                 }
             }
-            td.chips data-label="For" {
+            td.chips data-label="Intent" {
                 @match &row.intent {
                     Some(name) => span title=(intent(name)) { (purpose(name)) },
-                    None => span.quiet { "no purpose given" },
+                    None => span.quiet { "no intent" },
                 }
                 span.under { (survives(&row.delivery, &row.wal_sync_mode, &row.persistence)) }
             }
@@ -214,7 +215,7 @@ fn line(row: &Row, open: Option<&Open<'_>>, toggle: Option<&dyn Fn(&str) -> Stri
     }
 }
 
-/// A partition below its topic.
+/// Renders the row of a partition below its expanded topic.
 fn part_of(row: &Row) -> Markup {
     html! {
         tr.part {
@@ -230,7 +231,7 @@ fn figures(row: &Row) -> Markup {
     let figures = &row.figures;
     html! {
         (figure("Published", &rate(figures.in_per_s)))
-        (figure("Finished", &rate(figures.out_per_s)))
+        (figure("Acknowledged", &rate(figures.out_per_s)))
         (figure("Backlog", &number(figures.backlog)))
         (figure("In flight", &number(figures.in_flight)))
         (figure("Consumers", &number(figures.consumers)))
