@@ -1,10 +1,10 @@
-//! The way to a broker, for every client of ours: where it is, whether the connection is encrypted, and who
-//! calls.
+//! Opens gRPC channels to a broker, with optional TLS and a bearer token.
 //!
-//! Windows are large, because a stream of batches must not wait for the peer to say that it has read; how
-//! much may be under way is bounded by the windows and credits of the protocol.
+//! The HTTP/2 flow-control windows are large so that a stream of batches does not stall on them.
+//! The protocol's own windows and credits bound the data in flight.
 //!
-//! Law: what is meant to be secret never leaves in the clear, and connecting has a time limit.
+//! Invariant: credentials are never sent unencrypted except to a loopback address, and every
+//! connection attempt has a timeout.
 
 use rustls::CertificateError;
 use std::error::Error;
@@ -18,91 +18,94 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Certificate, ClientTlsConfig, Endpoint, Identity, Uri};
 use tonic::{Request, Status};
 
-/// Bytes that a broker may send on one stream before this side has read them.
+/// HTTP/2 receive window of one stream, in bytes.
 const STREAM_WINDOW_LEN: u32 = 4 * 1024 * 1024;
-/// The same for all streams of a connection together.
+/// HTTP/2 receive window of a whole connection, in bytes.
 const CONNECTION_WINDOW_LEN: u32 = 8 * 1024 * 1024;
-/// How long a peer may take to answer a ping before the connection counts as broken.
+/// Time to wait for the reply to an HTTP/2 ping before the connection is considered broken.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One connection, which mends itself; each call over it says who calls.
+/// A gRPC channel that reconnects automatically and adds the caller's token to each request.
 pub type Channel = InterceptedService<transport::Channel, Authorization>;
 
-/// How to connect to brokers.
+/// Settings for connecting to brokers.
 #[derive(Debug, Clone)]
 pub struct Connector {
-    /// What the client calls itself.
+    /// The client's name, sent in the `user-agent` header.
     pub client: &'static str,
-    /// What they are shown, and what they must show.
+    /// The TLS settings and the token to connect with.
     pub credentials: Credentials,
-    /// Longest wait for a connection.
+    /// Timeout for establishing a connection.
     pub connect_timeout: Duration,
-    /// How often an idle connection is probed, so that a peer that vanished is noticed.
+    /// Interval between HTTP/2 keep-alive pings, which detect a dead peer on an idle connection.
     pub keep_alive: Duration,
-    /// What a broker says with each call to another one; no client has that.
+    /// Header value with which a broker identifies itself on calls to other brokers. Clients leave
+    /// it `None`.
     pub introduction: Option<Arc<MetadataValue<Ascii>>>,
 }
 
-/// What makes a connection a secured one. Without any of it addresses are taken as they are.
+/// TLS settings and credentials for a connection. With the defaults, only `https://` addresses use
+/// TLS.
 #[derive(Clone, Default)]
 pub struct Credentials {
-    /// Encrypt, also where the address says `http://`.
+    /// Use TLS even if the address starts with `http://`.
     pub tls: bool,
-    /// Certificates of the authorities that a broker's must come from, as PEM; without them those that the
-    /// system trusts.
+    /// CA certificates in PEM format for verifying the broker. `None` uses the system's trust
+    /// store.
     pub ca: Option<Vec<u8>>,
-    /// The client's own certificate and its key, as PEM.
+    /// The client certificate and private key for mutual TLS, in PEM format.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
-    /// Who calls.
+    /// The bearer token that authenticates the caller.
     pub token: Option<Token>,
 }
 
-/// What a caller shows with each call.
+/// The source of the bearer token that is sent with each call.
 #[derive(Clone)]
 pub struct Token(Arc<dyn Fn() -> Result<String, String> + Send + Sync>);
 
-/// Why there is no connection.
+/// An error from connecting to a broker.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// The address cannot be one, or not with these credentials. Nothing was sent.
+    /// The address is malformed, or unsafe to use with these credentials. Nothing was sent.
     #[error("address `{address}` {why}")]
     Address {
-        /// As it was given.
+        /// The address as the caller gave it.
         address: String,
-        /// What is wrong with it, and what to write.
+        /// The problem with the address, and how to correct it.
         why: &'static str,
     },
-    /// The credentials cannot be used. Nothing was sent.
+    /// A certificate or key is invalid. Nothing was sent.
     #[error("{0}")]
     Credentials(String),
-    /// Somebody answers, but the two sides do not trust or understand each other.
+    /// The server is reachable, but the TLS handshake failed.
     #[error("no secure connection to `{url}`: {why}")]
     Untrusted {
-        /// Who was called.
+        /// The broker's URL.
         url: String,
-        /// Why, and what to do.
+        /// The cause of the TLS failure, and a remedy.
         why: String,
     },
-    /// Nobody answers.
+    /// The broker could not be reached.
     #[error("no broker answers at `{url}`: {why}")]
     Unreachable {
-        /// Who was called.
+        /// The broker's URL.
         url: String,
-        /// What the system said.
+        /// The underlying I/O or transport error.
         why: String,
     },
 }
 
-/// What ended a connection, or kept it from being made.
+/// The root cause of a failed or lost connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// The two sides do not trust or understand each other: why, and what to do.
+    /// A TLS failure, described with its cause and a remedy.
     Untrusted(String),
-    /// Anything else, as the system says it.
+    /// A failure other than TLS, with the message of the underlying error.
     Broken(String),
 }
 
-/// `channel`, over which each call says who `token` is. For who has a way of his own to the broker.
+/// Wraps an existing tonic channel so that each call carries `token`. Use it for a custom
+/// transport.
 pub fn over(channel: transport::Channel, token: Option<Token>) -> Channel {
     InterceptedService::new(channel, Authorization { token, introduction: None })
 }
@@ -120,7 +123,7 @@ impl Default for Connector {
 }
 
 impl Connector {
-    /// Connects to `url`. Without `http://` or `https://` it is encrypted if there are credentials.
+    /// Connects to `url`. An address without a scheme uses TLS if any credentials are set.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -130,7 +133,8 @@ impl Connector {
         Ok(InterceptedService::new(channel, Authorization { token, introduction }))
     }
 
-    /// Connects as [`connect`](Self::connect) does, but returns tonic's own channel, which sends no token.
+    /// Connects like [`connect`](Self::connect), but returns a bare tonic channel that sends no
+    /// token.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -144,10 +148,10 @@ impl Connector {
         })
     }
 
-    /// Whether `url` and the credentials can be used, as far as that shows without connecting.
+    /// Validates `url` and the credentials without connecting.
     ///
     /// # Errors
-    /// [`ConnectError::Address`] and [`ConnectError::Credentials`].
+    /// [`ConnectError::Address`] or [`ConnectError::Credentials`].
     pub fn check(&self, url: &str) -> Result<(), ConnectError> {
         self.endpoint(url).map(drop)
     }
@@ -156,7 +160,7 @@ impl Connector {
         let uri = self.credentials.uri(url)?;
         let is_encrypted = is_encrypted(&uri);
         let endpoint = Endpoint::from(uri);
-        // Without a name where no header can carry it.
+        // Omit the user agent if the name is not a valid header value.
         let endpoint = endpoint.clone().user_agent(self.client).unwrap_or(endpoint);
         let endpoint = endpoint
             .connect_timeout(self.connect_timeout)
@@ -174,18 +178,20 @@ impl Connector {
 }
 
 impl Credentials {
-    /// The same for the addresses that the broker at `url` names: encrypted if that one is.
+    /// Returns the credentials to use for other brokers that the broker at `url` refers the client
+    /// to. They require TLS if the connection to `url` uses it.
     #[must_use]
     pub fn beyond(mut self, url: &str) -> Credentials {
         self.tls = self.uri(url).is_ok_and(|uri| is_encrypted(&uri));
         self
     }
 
-    /// Where `address` leads.
+    /// Parses `address` and chooses its scheme. Refuses to send credentials unencrypted to a remote
+    /// host.
     fn uri(&self, address: &str) -> Result<Uri, ConnectError> {
         let wrong =
             |why| ConnectError::Address { address: address.escape_debug().to_string(), why };
-        let malformed = || wrong("is not a URL; give one such as `https://127.0.0.1:6650`");
+        let malformed = || wrong("is not a URL; use the form `https://127.0.0.1:6650`");
         let is_secret = self.ca.is_some() || self.identity.is_some() || self.token.is_some();
         let (scheme, rest) = match address.split_once("://") {
             None if self.tls || is_secret => ("https", address),
@@ -198,13 +204,14 @@ impl Credentials {
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(malformed)?;
         if is_secret && scheme == "http" && !is_loopback(host) {
             return Err(wrong(
-                "would be sent the credentials in the clear; write `https://`, or leave them out",
+                "would receive the credentials in the clear; use `https://`, or omit the \
+                 credentials",
             ));
         }
         Ok(uri)
     }
 
-    /// Whether the certificates and the key can be used.
+    /// Validates the certificates and the private key.
     ///
     /// # Errors
     /// [`ConnectError::Credentials`].
@@ -212,7 +219,7 @@ impl Credentials {
         self.secure(Endpoint::from_static("https://localhost"), Duration::MAX).map(drop)
     }
 
-    /// Has `endpoint` speak TLS.
+    /// Enables TLS on `endpoint`, with `limit` as the handshake timeout.
     fn secure(&self, endpoint: Endpoint, limit: Duration) -> Result<Endpoint, ConnectError> {
         endpoint.tls_config(self.tls_config()?.timeout(limit)).map_err(|error| {
             let (Cause::Untrusted(why) | Cause::Broken(why)) = Cause::of(&error);
@@ -235,7 +242,8 @@ impl Credentials {
     }
 }
 
-/// It is not looked for in vain: what is no PEM would be no certificate at all, and then trusts nobody.
+/// Checks that `text` contains a PEM block of type `label`. Other input would silently be read as
+/// an empty list of certificates, which trusts no broker.
 fn pem<'a>(what: &str, text: &'a [u8], label: &str) -> Result<&'a [u8], ConnectError> {
     let label = format!("{label}-----");
     match text.windows(label.len()).any(|part| part == label.as_bytes()) {
@@ -255,7 +263,7 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
-/// Says what there is, and nothing of it.
+/// Shows which credentials are set, but not their contents.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials")
@@ -268,14 +276,14 @@ impl fmt::Debug for Credentials {
 }
 
 impl Token {
-    /// Always the same one.
+    /// Creates a token with a constant value.
     pub fn fixed(text: impl Into<String>) -> Token {
         let text = text.into();
         Token::renewed(move || Ok(text.clone()))
     }
 
-    /// Asked for before each call, such as the content of a file that something renews. While it fails,
-    /// calls fail as if the broker were away.
+    /// Creates a token that is obtained from `read` before each call, for example from a file that
+    /// is rotated. While `read` fails, calls fail with `UNAVAILABLE`.
     pub fn renewed(read: impl Fn() -> Result<String, String> + Send + Sync + 'static) -> Token {
         Token(Arc::new(read))
     }
@@ -283,8 +291,11 @@ impl Token {
     fn header(&self) -> Result<MetadataValue<Ascii>, Status> {
         let text = (self.0)().map_err(|why| Status::unavailable(format!("no token: {why}")))?;
         let header = format!("Bearer {}", text.trim()).parse();
-        let mut header: MetadataValue<Ascii> = header
-            .map_err(|_| Status::unauthenticated("the token has characters that none can have"))?;
+        let mut header: MetadataValue<Ascii> = header.map_err(|_| {
+            Status::unauthenticated(
+                "the token contains characters that are not valid in an HTTP header",
+            )
+        })?;
         header.set_sensitive(true);
         Ok(header)
     }
@@ -296,7 +307,8 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Adds to each call who makes it.
+/// An interceptor that adds the bearer token, and the calling broker's identity if any, to each
+/// request.
 #[derive(Debug, Clone)]
 pub struct Authorization {
     token: Option<Token>,
@@ -316,14 +328,14 @@ impl Interceptor for Authorization {
 }
 
 impl Cause {
-    /// Looks for it among the errors behind `error`.
+    /// Finds the root cause in the source chain of `error`.
     pub fn of(error: &(dyn Error + 'static)) -> Cause {
         let mut cause = error;
         loop {
             if let Some(of_tls) = cause.downcast_ref() {
                 return Cause::Untrusted(untrusted(of_tls));
             }
-            // An error of the system does not count what it wraps among its causes.
+            // `io::Error::source` skips the error that it wraps, so unwrap it explicitly.
             let wrapped = cause.downcast_ref().and_then(io::Error::get_ref);
             match wrapped.map(|inner| inner as &(dyn Error + 'static)).or_else(|| cause.source()) {
                 Some(inner) => cause = inner,
@@ -333,21 +345,22 @@ impl Cause {
     }
 }
 
-/// What a failure of TLS means to a person.
+/// Describes a TLS error for the user, with a remedy where one is known.
 fn untrusted(error: &rustls::Error) -> String {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext,
         NotValidYet, NotValidYetContext, UnknownIssuer,
     };
     let why = match error {
-        // The second is what another authority of the same name makes of it.
+        // `BadSignature` occurs when a different CA has the same name as a trusted one.
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             "its certificate comes from an authority that is not trusted here; give that authority's \
              certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in \
              `<data-dir>/tls/ca.pem`"
         }
         rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
-            "its certificate is for other names; connect by a name that is in it, or have this one put in"
+            "its certificate is for other names; connect with a host name that it lists, or \
+             reissue it for this one"
         }
         rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. }) => {
             "its certificate has expired; renew it, and check the clock of this machine"
@@ -356,7 +369,7 @@ fn untrusted(error: &rustls::Error) -> String {
             "its certificate is not valid yet; check the clocks of both machines"
         }
         rustls::Error::InvalidMessage(_) => {
-            "it does not speak TLS; write `http://` if this broker is meant to be without"
+            "it does not speak TLS; use `http://` if this broker runs without TLS"
         }
         other => return other.to_string(),
     };

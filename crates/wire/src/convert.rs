@@ -1,7 +1,7 @@
-//! Words of the wire as words of the core, and back.
+//! Conversions between protobuf types and the types of `danube_core`.
 //!
-//! An enum of the wire is a bare number that may be any; it becomes a word of the core or a
-//! refusal that names it. Whether words fit together is left to the core.
+//! A protobuf enum can hold any number, so an unknown one is an error. Whether values are
+//! consistent with each other is validated in `danube_core`.
 
 use crate::proto::{control, danube, danube_admin, stream};
 use danube::consumer_request::SubscriptionType as WireType;
@@ -12,13 +12,14 @@ use danube_core::{
 };
 
 fn unknown(what: &str, number: i32) -> Fault {
-    Fault::invalid(format!("unknown {what} `{number}`; this broker does not know that number"))
+    Fault::invalid(format!("unknown {what} `{number}`; this broker version does not support it"))
 }
 
-/// A `DispatchStrategy`; `danube` and `danube_admin` number it alike.
+/// Converts a `DispatchStrategy` number. The packages `danube` and `danube_admin` use the same
+/// numbers.
 ///
 /// # Errors
-/// [`Invalid`](danube_core::FaultKind::Invalid) for any other number.
+/// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number.
 pub fn delivery(number: i32) -> Result<Delivery, Fault> {
     match danube::DispatchStrategy::try_from(number) {
         Ok(danube::DispatchStrategy::NonReliable) => Ok(Delivery::NonReliable),
@@ -27,7 +28,7 @@ pub fn delivery(number: i32) -> Result<Delivery, Fault> {
     }
 }
 
-/// A `danube.stream.v1.Delivery` for a topic that is to be made.
+/// Converts the `danube.stream.v1.Delivery` of a topic to be created. Unspecified means reliable.
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number.
@@ -39,7 +40,7 @@ pub fn stream_delivery(number: i32) -> Result<Delivery, Fault> {
     }
 }
 
-/// A `danube.stream.v1.SubscriptionType`.
+/// Converts a `danube.stream.v1.SubscriptionType` number.
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number.
@@ -53,7 +54,7 @@ pub fn stream_subscription_type(number: i32) -> Result<SubscriptionType, Fault> 
     }
 }
 
-/// A `danube.stream.v1.Position`, where there is one.
+/// Converts a `danube.stream.v1.Position`. Returns `None` if it is unset.
 pub fn stream_position(position: Option<stream::Position>) -> Option<Position> {
     use stream::position::At;
     Some(match position?.at? {
@@ -64,19 +65,19 @@ pub fn stream_position(position: Option<stream::Position>) -> Option<Position> {
     })
 }
 
-/// A delivery as `danube.control.v1` spells it: `NonReliable` or `Reliable`; case does not matter,
-/// and `-` and `_` are skipped.
+/// Parses a delivery mode as `danube.control.v1` spells it: `NonReliable` or `Reliable`. Case, `-`
+/// and `_` are ignored.
 ///
 /// # Errors
-/// [`Invalid`](danube_core::FaultKind::Invalid) for any other word.
+/// [`Invalid`](danube_core::FaultKind::Invalid) for any other string.
 pub fn delivery_word(word: &str) -> Result<Delivery, Fault> {
     Delivery::parse(word)
 }
 
-/// A `ConsumerRequest.SubscriptionType`.
+/// Converts a `ConsumerRequest.SubscriptionType` number.
 ///
 /// # Errors
-/// [`Invalid`](danube_core::FaultKind::Invalid) for any other number.
+/// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number.
 pub fn subscription_type(number: i32) -> Result<SubscriptionType, Fault> {
     match WireType::try_from(number) {
         Ok(WireType::Exclusive) => Ok(SubscriptionType::Exclusive),
@@ -87,7 +88,7 @@ pub fn subscription_type(number: i32) -> Result<SubscriptionType, Fault> {
     }
 }
 
-/// The number of `kind` in `ConsumerRequest.SubscriptionType`.
+/// Returns the `ConsumerRequest.SubscriptionType` number of `kind`.
 pub fn subscription_type_number(kind: SubscriptionType) -> i32 {
     let wire = match kind {
         SubscriptionType::Exclusive => WireType::Exclusive,
@@ -98,11 +99,12 @@ pub fn subscription_type_number(kind: SubscriptionType) -> i32 {
     wire.into()
 }
 
-/// A failure policy as an administrator sends it. Whether its fields fit together is for
-/// [`FailurePolicy::check`], after the caller has filled in what may be left out.
+/// Converts a failure policy from the compatible admin API without validating it. The caller must
+/// fill in defaults and then call [`FailurePolicy::check`].
 ///
 /// # Errors
-/// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number or a bad topic name.
+/// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown enum number or an invalid topic
+/// name.
 pub fn failure_policy(
     wire: &danube_admin::SubscriptionFailurePolicy,
 ) -> Result<FailurePolicy, Fault> {
@@ -129,11 +131,11 @@ pub fn failure_policy(
     })
 }
 
-/// A failure policy for an administrator's tool.
+/// Converts a failure policy to its form in the compatible admin API.
 ///
 /// # Errors
 /// [`Precondition`](danube_core::FaultKind::Precondition) for [`PoisonPolicy::None`], which that
-/// contract has no word for and which no subscription that can fail has.
+/// API cannot express and which only non-reliable topics use.
 pub fn to_admin_failure_policy(
     policy: &FailurePolicy,
 ) -> Result<danube_admin::SubscriptionFailurePolicy, Fault> {
@@ -163,7 +165,7 @@ pub fn to_admin_failure_policy(
     })
 }
 
-/// A failure policy for `danube ctl`.
+/// Converts a failure policy to its `danube.control.v1` form, which `danube ctl` uses.
 pub fn to_control_failure_policy(policy: &FailurePolicy) -> control::FailurePolicy {
     let backoff_strategy = match policy.backoff_strategy {
         Backoff::Fixed => "fixed",
@@ -180,14 +182,14 @@ pub fn to_control_failure_policy(policy: &FailurePolicy) -> control::FailurePoli
     }
 }
 
-/// The failure policy that a broker told `danube ctl`.
+/// Converts a failure policy from its `danube.control.v1` form.
 ///
 /// # Errors
-/// [`Invalid`](danube_core::FaultKind::Invalid) for a word that this version does not know, or a
-/// bad topic name.
+/// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown backoff strategy or poison policy,
+/// or an invalid topic name.
 pub fn control_failure_policy(wire: &control::FailurePolicy) -> Result<FailurePolicy, Fault> {
     let word = |what: &str, word: &str| {
-        Fault::invalid(format!("unknown {what} `{word}`; this version does not know that word"))
+        Fault::invalid(format!("unknown {what} `{word}`; this version does not support it"))
     };
     let backoff_strategy = match wire.backoff_strategy.as_str() {
         "fixed" => Backoff::Fixed,
@@ -256,7 +258,7 @@ mod tests {
     #[test]
     fn a_failure_policy_that_cannot_be_read_is_refused() {
         let wire = danube_admin::SubscriptionFailurePolicy::default();
-        // An empty name is how some tools leave it out.
+        // Some tools send an empty name to mean that there is none.
         let empty = danube_admin::SubscriptionFailurePolicy {
             dead_letter_topic: Some(String::new()),
             ..wire.clone()

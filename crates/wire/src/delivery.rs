@@ -1,11 +1,10 @@
-//! One message on its way to a consumer: stored bytes, and behind them where and for whom.
+//! Encodes stored messages for the compatible API's `ReceiveMessages` stream without decoding them.
 //!
-//! The server of `ReceiveMessages` streams [`Delivery`] values, which [`DeliveryCodec`] writes as
-//! a `danube.StreamMessage` without ever decoding one: first the record's body as it lies, then
-//! `msg_id` and `subscription_name`. What is the same for a whole stream is encoded once, in an
-//! [`Envelope`]. Who receives what is decided elsewhere.
+//! [`DeliveryCodec`] writes a [`Delivery`] as a `danube.StreamMessage`: the stored body, followed
+//! by `msg_id` and `subscription_name`. Fields that are constant for a stream are encoded once, in
+//! an [`Envelope`].
 //!
-//! Law: a client cannot tell a delivery from a message that prost encoded.
+//! Invariant: a client decodes a delivery to the same message as if prost had encoded it.
 
 use crate::proto::danube::ReceiveRequest;
 use crate::protobuf;
@@ -23,17 +22,18 @@ const TOPIC_NAME: u32 = 2;
 const BROKER_ADDR: u32 = 3;
 const TOPIC_OFFSET: u32 = 5;
 
-/// What all deliveries of one stream have in common, encoded.
+/// The pre-encoded fields that all deliveries on one `ReceiveMessages` stream share.
 #[derive(Debug)]
 pub struct Envelope {
-    /// `topic_name` and `broker_addr` of a `MsgID`.
+    /// The encoded fields `MsgID.topic_name` and `MsgID.broker_addr`.
     place: Box<[u8]>,
-    /// `subscription_name` of a `StreamMessage`.
+    /// The encoded field `StreamMessage.subscription_name`.
     subscription: Box<[u8]>,
 }
 
 impl Envelope {
-    /// For deliveries from `topic` to `subscription` by the broker at `broker_addr`, a URL.
+    /// Encodes the shared fields for deliveries from `topic` to `subscription`. `broker_addr` is
+    /// this broker's URL.
     pub fn new(topic: &TopicName, broker_addr: &str, subscription: &SubscriptionName) -> Envelope {
         let mut place = Vec::new();
         protobuf::put_delimited(&mut place, TOPIC_NAME, topic.as_str().as_bytes());
@@ -44,7 +44,7 @@ impl Envelope {
     }
 }
 
-/// A message for a consumer. A clone shares everything.
+/// A stored message ready to be sent to a consumer. Cloning copies no message data.
 #[derive(Debug, Clone)]
 pub struct Delivery {
     record: Record,
@@ -53,22 +53,21 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// The message of `record`, stored at `offset`, on the stream of `envelope`.
+    /// Creates a delivery of the record stored at `offset`.
     pub fn new(record: Record, offset: Offset, envelope: Arc<Envelope>) -> Delivery {
         Delivery { record, offset, envelope }
     }
 
-    /// The stored message.
     pub fn record(&self) -> &Record {
         &self.record
     }
 
-    /// Its position within the topic partition.
+    /// Returns the message's offset in its partition.
     pub fn offset(&self) -> Offset {
         self.offset
     }
 
-    /// Bytes that the message takes on the wire, without gRPC's own five in front.
+    /// Returns the encoded size of the delivery in bytes, excluding the five-byte gRPC prefix.
     pub fn encoded_len(&self) -> usize {
         self.record.body().len()
             + protobuf::delimited_len(MSG_ID, self.msg_id_len())
@@ -91,17 +90,17 @@ impl Delivery {
     }
 }
 
-/// What a stream of `ReceiveMessages` has.
+/// One item of a `ReceiveMessages` response stream.
 #[derive(Debug, Clone)]
 pub enum Sent {
-    /// A message of a topic that is served here.
+    /// A message of a topic that this broker serves.
     Stored(Delivery),
-    /// One that another broker has sent, as it came.
+    /// An encoded message received from another broker, which is forwarded unchanged.
     Relayed(Bytes),
 }
 
-/// The codec of the server side of `ReceiveMessages`: requests as prost has them, deliveries as
-/// they are stored.
+/// The server-side codec of `ReceiveMessages`. It decodes requests with prost and writes deliveries
+/// from their stored bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DeliveryCodec;
 
@@ -120,7 +119,7 @@ impl Codec for DeliveryCodec {
     }
 }
 
-/// The writing half of [`DeliveryCodec`].
+/// The encoder of [`DeliveryCodec`].
 #[derive(Debug, Clone, Copy)]
 pub struct DeliveryEncoder;
 

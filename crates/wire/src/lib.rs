@@ -1,15 +1,17 @@
-//! The wire contract: what goes over the network, byte for byte.
+//! The network protocols and the stored message encoding.
 //!
-//! Here are the `.proto` files and the code generated from them ([`proto`]), the bytes that the
-//! log keeps of a message ([`record`]) and how they go out again undecoded ([`delivery`] on the
-//! compatible wire, [`stream`] on the native one), what brokers send each other ([`peer`]), the one place where a refusal becomes a status
-//! code ([`status`]), and the one way from a client to a broker ([`connect`]). What this crate leaves
-//! to others: deciding anything, listening, storing.
+//! - [`proto`]: the code generated from the `.proto` files.
+//! - [`record`]: the format in which the log stores a message.
+//! - [`delivery`] and [`stream`]: encoders that send stored messages without decoding them, for the
+//!   compatible API and the native protocol.
+//! - [`peer`]: RPCs between brokers.
+//! - [`status`]: the mapping between errors and gRPC status codes.
+//! - [`connect`]: client connections to a broker.
 //!
-//! Law: the packages `danube`, `danube_schema` and `danube_admin` are exact, because the published
-//! clients were built with them. What the official contract adds is added there with its names and
-//! numbers; our own additions go to `danube.control.v1` and its neighbours. A golden test pins every
-//! number and path.
+//! Invariant: the packages `danube`, `danube_schema` and `danube_admin` match those of the upstream
+//! Danube project exactly, because its published clients are built from them. Upstream additions
+//! are adopted with their names and numbers; extensions go into `danube.control.v1` and the other
+//! versioned packages. A golden test pins every field number and method path.
 
 pub mod connect;
 pub mod convert;
@@ -24,7 +26,7 @@ pub mod stream;
 pub mod trace_context;
 pub mod unary;
 
-/// The build directory with the generated sources of [`proto`], for the test that reads the public API.
+/// The build directory that holds the generated sources of [`proto`]. The public API test reads it.
 #[doc(hidden)]
 pub const GENERATED_DIR: &str = env!("OUT_DIR");
 
@@ -32,9 +34,9 @@ pub const GENERATED_DIR: &str = env!("OUT_DIR");
 mod tests {
     use expect_test::expect_file;
 
-    /// Every path, number and type of the contract. A difference in `danube`, `danube_schema` or
-    /// `danube_admin` breaks clients that are out of our hands: mend the `.proto` file, not the
-    /// table. In our own packages lines may be added, none changed.
+    /// Pins every method path, field number and type of the protobuf API. A difference in `danube`,
+    /// `danube_schema` or `danube_admin` breaks upstream clients, so fix the `.proto` file instead
+    /// of `contract.txt`. In the other packages, lines may be added but not changed.
     #[test]
     fn the_contract_is_pinned() {
         let contract = include_str!(concat!(env!("OUT_DIR"), "/contract.txt"));

@@ -1,10 +1,10 @@
-//! How large a message may be, so that whatever is accepted can also be delivered.
+//! Size limits on messages, keys and attributes.
 //!
-//! All official clients refuse to receive more than 4 MiB, and take a message over that for a
-//! broken stream: they open it again and get the same message again, for ever. So the broker
-//! keeps room for what it adds itself and refuses the rest at publish.
+//! The upstream clients refuse to receive more than 4 MiB. They treat a larger message as a broken
+//! stream, reconnect and get the same message again, indefinitely. The broker therefore reserves
+//! space for the fields that it adds and rejects larger messages at publish time.
 //!
-//! Law: an accepted message fits into every client, also as a dead letter with its whole history.
+//! Invariant: every client can receive any accepted message, even after it becomes a dead letter.
 
 use crate::proto::danube::StreamMessage;
 use crate::record::native::Checked;
@@ -13,34 +13,35 @@ use bytes::Bytes;
 use danube_core::{Fault, TopicName, text};
 use std::ops::Range;
 
-/// What an official client takes at most as one message, in bytes.
+/// Maximum size of a message that the upstream clients accept, in bytes.
 pub const DELIVERED_LEN_MAX: usize = 4 * 1024 * 1024;
 
-/// Room kept for everything the broker adds to a message: where it is, and the attributes of a
-/// dead letter.
+/// Bytes reserved in each message for what the broker adds: the message id and the dead-letter
+/// attributes.
 pub const BROKER_FIELDS_LEN_MAX: usize = 64 * 1024;
 
-/// Longest reason of a failure that is kept with a message, in bytes. Longer ones are cut.
+/// Maximum length of a failure reason stored with a message, in bytes. Longer reasons are
+/// truncated.
 pub const REASON_LEN_MAX: usize = 4 * 1024;
 
-/// What a server should take at most as one request, in bytes: more than any message accepted, so
-/// that one that is a little too large is refused with a sentence and not by the library.
+/// Maximum size of a gRPC request, in bytes. It exceeds the message size limit so that a slightly
+/// oversized message gets a descriptive error from the broker instead of a generic one from tonic.
 pub const REQUEST_LEN_MAX: usize = 16 * 1024 * 1024;
 
-/// The longest message that every client can receive, in bytes of its encoding. No topic takes longer
-/// ones.
+/// Maximum encoded size of a published message on any topic, in bytes. Every client can receive a
+/// message of this size.
 pub const MESSAGE_LEN_MAX: u32 = (DELIVERED_LEN_MAX - BROKER_FIELDS_LEN_MAX) as u32;
 
-/// Longest routing key of a new message, in bytes.
+/// Maximum length of the routing key of a published message, in bytes.
 pub const ROUTING_KEY_LEN_MAX: usize = 16 * 1024;
 
-/// Longest attribute name of a new message, in bytes.
+/// Maximum length of an attribute name of a published message, in bytes.
 pub const ATTRIBUTE_NAME_LEN_MAX: usize = 16 * 1024;
 
-/// Longest attribute value of a new message, in bytes.
+/// Maximum length of an attribute value of a published message, in bytes.
 pub const ATTRIBUTE_VALUE_LEN_MAX: usize = 1024 * 1024;
 
-/// Most attributes of a new message.
+/// Maximum number of attributes of a published message.
 pub const ATTRIBUTES_MAX: usize = 10_000;
 
 /// A message with at most this many bytes outside its payload cannot exceed a limit on keys or
@@ -54,17 +55,17 @@ const _: () = assert!(
         && UNCHECKED_LEN_MAX / 2 <= ATTRIBUTES_MAX
 );
 
-/// The most that `message`, published as it is, can take on a delivery, in bytes.
+/// Returns an upper bound on the size of `message` when it is delivered, in bytes.
 pub fn delivered_len_max(message: &StreamMessage) -> usize {
     record::body_len(message) + BROKER_FIELDS_LEN_MAX
 }
 
-/// Checks that `message`, published to `topic`, can be delivered. What counts is its encoding
-/// without `msg_id`, `subscription_name` and reserved attributes.
+/// Checks a published message against the size limits. The size excludes `msg_id`,
+/// `subscription_name` and reserved attributes.
 ///
 /// # Errors
-/// [`too_long`], or [`Invalid`](danube_core::FaultKind::Invalid) if its key or its attributes
-/// exceed their limits.
+/// [`Invalid`](danube_core::FaultKind::Invalid) if the message, its key or its attributes exceed a
+/// limit.
 pub fn check_message_len(
     topic: &TopicName,
     message: &StreamMessage,
@@ -81,10 +82,11 @@ pub fn check_message_len(
     check_fields(topic, message.routing_key.as_deref(), attributes)
 }
 
-/// Checks the key and the attributes of the encoded message at `range` of `bytes`.
+/// Checks the routing key and attributes of the encoded message at `range` of `bytes` against their
+/// limits.
 ///
-/// Only a publish by a client is checked. Dead-lettering and replay are not, so a message that was
-/// stored before these limits existed keeps moving.
+/// Only client publishes are checked. Dead-lettering and replay are not, so they still work for
+/// messages stored by versions without these limits.
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid), naming the field and its limit.
@@ -137,16 +139,17 @@ fn check_fields<'a>(
     }
 }
 
-/// [`Invalid`](danube_core::FaultKind::Invalid), naming the length of a message and both limits.
+/// Returns the error for an oversized message, which states its size, the topic's limit and the
+/// global limit.
 pub fn too_long(topic: &TopicName, len: usize, max_message_size: u32) -> Fault {
     Fault::invalid(format!(
         "message of `{len}` bytes on topic `{topic}` is larger than its max_message_size of \
-         {max_message_size} bytes, which can be {MESSAGE_LEN_MAX} at most, for every client to \
-         receive it; split it, or publish a reference to it"
+         {max_message_size} bytes (configurable up to {MESSAGE_LEN_MAX}); split it, or \
+         publish a reference to it"
     ))
 }
 
-/// `reason`, cut to [`REASON_LEN_MAX`] between two characters.
+/// Truncates a failure reason to [`REASON_LEN_MAX`] bytes, at a character boundary.
 pub fn cut_reason(reason: &str) -> &str {
     &reason[..reason.floor_char_boundary(REASON_LEN_MAX)]
 }
@@ -166,7 +169,7 @@ mod tests {
     #[test]
     fn a_message_that_is_too_long_is_refused_with_both_limits() {
         let topic = TopicName::parse("/default/t").expect("well formed");
-        // Tag and length take 2 bytes here, and 5 there.
+        // The tag and length take 2 bytes for the small payload and 5 for the large one.
         assert_eq!(check_message_len(&topic, &of_payload(98), 100), Ok(()));
         assert_eq!(check_message_len(&topic, &of_payload(4_128_768 - 5), MESSAGE_LEN_MAX), Ok(()));
         let small = check_message_len(&topic, &of_payload(99), 100).expect_err("101 bytes");
@@ -174,12 +177,13 @@ mod tests {
             check_message_len(&topic, &of_payload(4_128_764), MESSAGE_LEN_MAX).expect_err("1 more");
         assert_eq!((small.kind, large.kind), (FaultKind::Invalid, FaultKind::Invalid));
         expect![[r#"
-            message of `101` bytes on topic `/default/t` is larger than its max_message_size of 100 bytes, which can be 4128768 at most, for every client to receive it; split it, or publish a reference to it
-            message of `4128769` bytes on topic `/default/t` is larger than its max_message_size of 4128768 bytes, which can be 4128768 at most, for every client to receive it; split it, or publish a reference to it"#]]
+            message of `101` bytes on topic `/default/t` is larger than its max_message_size of 100 bytes (configurable up to 4128768); split it, or publish a reference to it
+            message of `4128769` bytes on topic `/default/t` is larger than its max_message_size of 4128768 bytes (configurable up to 4128768); split it, or publish a reference to it"#]]
         .assert_eq(&format!("{small}\n{large}"));
     }
 
-    /// The longest names there can be, the longest reason, a very long address: still a delivery.
+    /// A maximum-size message stays deliverable with the longest names, the longest reason and a
+    /// very long address.
     #[test]
     fn the_largest_message_fits_every_client_also_as_a_dead_letter() {
         let name = "n".repeat(255);

@@ -1,10 +1,10 @@
-//! As much of the protobuf encoding as it takes to write and to walk a message without decoding it.
+//! Minimal protobuf primitives for writing fields and iterating over them without decoding a
+//! message.
 //!
-//! Source: the encoding chapter of the protobuf documentation (varints little end first, a tag is
-//! `number << 3 | wire type`). Groups, abandoned since proto2, are refused. Everything about
-//! whole messages is left to prost.
+//! This follows the encoding chapter of the protobuf documentation: varints are little-endian, and
+//! a tag is `number << 3 | wire type`. Groups, which are deprecated, are rejected.
 //!
-//! Law: walking any bytes ends, never panics and allocates nothing.
+//! Invariant: iterating over arbitrary bytes terminates, never panics and never allocates.
 
 use bytes::BufMut;
 use std::ops::Range;
@@ -14,12 +14,12 @@ const FIXED_64: u64 = 1;
 const DELIMITED: u64 = 2;
 const FIXED_32: u64 = 5;
 
-/// Longest varint: ten groups of seven bits hold 64.
+/// Maximum length of a varint in bytes: 64 bits at seven bits per byte.
 const VARINT_LEN_MAX: usize = 10;
 
-/// Bytes that `value` takes as a varint.
+/// Returns the encoded length of `value` as a varint, in bytes.
 pub(crate) const fn varint_len(value: u64) -> usize {
-    // Seven bits to a byte; zero takes one.
+    // Each byte holds seven bits. Zero takes one byte.
     ((63 - (value | 1).leading_zeros() as usize) / 7) + 1
 }
 
@@ -32,73 +32,74 @@ pub(crate) fn put_varint(out: &mut impl BufMut, mut value: u64) {
     out.put_u8(value.to_le_bytes()[0]);
 }
 
-/// Bytes that [`put_number`] writes.
+/// Returns the number of bytes that [`put_number`] writes.
 pub(crate) const fn number_len(field: u32, value: u64) -> usize {
     varint_len((field as u64) << 3) + varint_len(value)
 }
 
-/// Writes a number field, also when it is 0.
+/// Writes a varint field, even if its value is 0.
 pub(crate) fn put_number(out: &mut impl BufMut, field: u32, value: u64) {
     put_varint(out, u64::from(field) << 3 | VARINT);
     put_varint(out, value);
 }
 
-/// Bytes of a field whose content (text, bytes or a message) takes `len`.
+/// Returns the encoded size of a length-delimited field with `len` bytes of content.
 pub(crate) const fn delimited_len(field: u32, len: usize) -> usize {
     varint_len((field as u64) << 3) + varint_len(len as u64) + len
 }
 
-/// Writes what goes before `len` bytes of text, bytes or a message.
+/// Writes the tag and length of a length-delimited field with `len` bytes of content.
 pub(crate) fn put_delimiter(out: &mut impl BufMut, field: u32, len: usize) {
     put_varint(out, u64::from(field) << 3 | DELIMITED);
     put_varint(out, len as u64);
 }
 
-/// Writes a field of text or bytes, also when it is empty.
+/// Writes a string or bytes field, even if it is empty.
 pub(crate) fn put_delimited(out: &mut impl BufMut, field: u32, content: &[u8]) {
     put_delimiter(out, field, content.len());
     out.put_slice(content);
 }
 
-/// What a field holds, as far as the encoding alone can say.
+/// The value of a protobuf field, as far as its wire type describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Value {
-    /// A varint.
+    /// The value of a varint field.
     Number(u64),
-    /// Where text, bytes or a message lie.
+    /// The byte range of a string, bytes or embedded message field.
     Delimited(Range<usize>),
-    /// Four or eight bytes, which none of our fields is.
+    /// A 32-bit or 64-bit fixed-width value. No field of the protocol has this type.
     Fixed,
 }
 
-/// What stands before a field's content.
+/// The part of a protobuf field that follows its tag and determines the length of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Front {
-    /// A varint, which has no other content.
+    /// The value of a varint field, which has no further content.
     Number(u64),
-    /// Text, bytes or a message of so many bytes follows.
+    /// The length in bytes of the string, bytes or embedded message that follows.
     Delimited(u64),
-    /// So many bytes follow.
+    /// The length in bytes of the fixed-width value that follows.
     Fixed(u64),
 }
 
-/// Most bytes of a [`Front`].
+/// Maximum encoded size of a field's tag and its [`FieldHeader`], in bytes.
 pub(crate) const FRONT_LEN_MAX: usize = 2 * VARINT_LEN_MAX;
 
-/// The number and the front of the field that `bytes` begins with, and how many bytes those take.
+/// Parses the start of the first field in `bytes`. Returns the field number, the header and the
+/// number of bytes consumed.
 pub(crate) fn front(bytes: &[u8]) -> Result<(u32, Front, usize), Broken> {
     let mut fields = Fields::within(bytes, 0..bytes.len());
     fields.front().map(|(number, front)| (number, front, fields.at))
 }
 
-/// Where the encoding is broken: the position, in bytes, and what is wrong there.
+/// A protobuf decoding error: the byte position and a description of the problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Broken {
     pub(crate) at: usize,
     pub(crate) what: &'static str,
 }
 
-/// Walks the fields of one message within `bytes`, at positions of `bytes`.
+/// An iterator over the fields of one encoded message. Ranges are relative to the whole buffer.
 pub(crate) struct Fields<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -106,20 +107,21 @@ pub(crate) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// The fields of the message that lies at `range`, which is clamped to what there is.
+    /// Iterates over the fields of the message at `range`, which is clamped to the length of
+    /// `bytes`.
     pub(crate) fn within(bytes: &'a [u8], range: Range<usize>) -> Fields<'a> {
         let end = range.end.min(bytes.len());
         Fields { bytes, at: range.start.min(end), end }
     }
 
-    /// Where the next field begins.
+    /// Returns the position at which the next field starts.
     pub(crate) fn at(&self) -> usize {
         self.at
     }
 
     #[inline]
     fn varint(&mut self) -> Result<u64, Broken> {
-        // Tags and most of our numbers are one byte.
+        // Fast path: tags and most values fit in one byte.
         match self.bytes[..self.end].get(self.at) {
             Some(byte) if *byte < 0x80 => {
                 self.at += 1;
@@ -133,9 +135,9 @@ impl<'a> Fields<'a> {
         let start = self.at;
         let mut value = 0_u64;
         for (index, byte) in self.bytes[start..self.end].iter().take(VARINT_LEN_MAX).enumerate() {
-            // The tenth byte has room for one bit.
+            // Only the lowest bit of the tenth byte fits in a `u64`.
             if index == VARINT_LEN_MAX - 1 && *byte > 1 {
-                return Err(Broken { at: start, what: "a number of more than 64 bits" });
+                return Err(Broken { at: start, what: "a varint that exceeds 64 bits" });
             }
             value |= u64::from(byte & 0x7f) << (7 * index);
             if *byte < 0x80 {
@@ -143,7 +145,7 @@ impl<'a> Fields<'a> {
                 return Ok(value);
             }
         }
-        Err(Broken { at: start, what: "a number that does not end" })
+        Err(Broken { at: start, what: "a truncated varint" })
     }
 
     fn skip(&mut self, len: u64) -> Result<Range<usize>, Broken> {
@@ -153,25 +155,25 @@ impl<'a> Fields<'a> {
                 self.at = end;
                 Ok(start..end)
             }
-            _ => Err(Broken { at: start, what: "a field that is longer than the rest" }),
+            _ => Err(Broken { at: start, what: "a truncated field" }),
         }
     }
 
-    /// What stands before the content of the next field; goes behind that.
+    /// Reads the number and header of the next field, and advances to its content.
     #[inline]
     fn front(&mut self) -> Result<(u32, Front), Broken> {
         let start = self.at;
         let tag = self.varint()?;
         let number = match u32::try_from(tag >> 3) {
             Ok(number) if (1..1 << 29).contains(&number) => number,
-            _ => return Err(Broken { at: start, what: "a field number that there cannot be" }),
+            _ => return Err(Broken { at: start, what: "an invalid field number" }),
         };
         let front = match tag & 7 {
             VARINT => Front::Number(self.varint()?),
             DELIMITED => Front::Delimited(self.varint()?),
             FIXED_64 => Front::Fixed(8),
             FIXED_32 => Front::Fixed(4),
-            _ => return Err(Broken { at: start, what: "a wire type that there cannot be" }),
+            _ => return Err(Broken { at: start, what: "an invalid wire type" }),
         };
         Ok((number, front))
     }
@@ -198,7 +200,7 @@ impl Iterator for Fields<'_> {
         }
         let field = self.field();
         if field.is_err() {
-            // One error ends the walk.
+            // Stop iterating after the first error.
             self.at = self.end;
         }
         Some(field)
@@ -240,20 +242,17 @@ mod tests {
     #[test]
     fn broken_encodings_are_named() {
         for (bytes, what) in [
-            (&[0x08][..], "a number that does not end"),
-            (&[0x08, 0x80], "a number that does not end"),
+            (&[0x08][..], "a truncated varint"),
+            (&[0x08, 0x80], "a truncated varint"),
             (
                 &[0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2],
-                "a number of more than 64 bits",
+                "a varint that exceeds 64 bits",
             ),
-            (&[0x12, 5, 1, 2], "a field that is longer than the rest"),
-            (
-                &[0x12, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1],
-                "a field that is longer than the rest",
-            ),
-            (&[0x00, 1], "a field number that there cannot be"),
-            (&[0x0b], "a wire type that there cannot be"),
-            (&[0x0d, 1, 2, 3], "a field that is longer than the rest"),
+            (&[0x12, 5, 1, 2], "a truncated field"),
+            (&[0x12, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1], "a truncated field"),
+            (&[0x00, 1], "an invalid field number"),
+            (&[0x0b], "an invalid wire type"),
+            (&[0x0d, 1, 2, 3], "a truncated field"),
         ] {
             let last = walk(bytes).pop().expect("something").expect_err(what);
             assert_eq!(last.what, what, "{bytes:?}");

@@ -1,12 +1,12 @@
-//! What the log keeps of one message, and what goes out again without being decoded.
+//! The stored form of a message, which is sent to consumers without being decoded.
 //!
-//! A record is a short header and then the message in its own protobuf encoding, without the two
-//! fields that differ from one delivery to the next (`msg_id`, `subscription_name`). Protobuf lets
-//! the fields of a message be concatenated, so [`delivery`](crate::delivery) writes the record as
-//! it lies and puts those two behind. The layout is in `docs/formats/record.md`. What is left to
-//! others: offsets, checksums and files (`store`), limits on size ([`limit`](crate::limit)).
+//! A record is a short header followed by the protobuf encoding of the message, without the two
+//! fields that differ between deliveries (`msg_id`, `subscription_name`). Protobuf fields can be
+//! concatenated, so [`delivery`](crate::delivery) sends the stored bytes and appends those two. The
+//! layout is in `docs/formats/record.md`.
 //!
-//! Law: what [`Record::parse`] lets through, every client can decode; hostile bytes never panic.
+//! Invariant: every client can decode a record that [`Record::parse`] accepts, and no input causes
+//! a panic.
 
 use crate::proto::danube::{MsgId, StreamMessage};
 use crate::protobuf::{Broken, Fields, Value};
@@ -25,12 +25,12 @@ mod task;
 
 pub use encode::{body_len, encode, encode_trusted};
 
-/// The layout described in `docs/formats/record.md`.
+/// Version of the record format, which `docs/formats/record.md` describes.
 pub const VERSION: u8 = 1;
-/// Bytes before the message: the version and the producer's id.
+/// Length of the record header in bytes: the format version and the producer id.
 pub const HEADER_LEN: usize = 1 + 8;
 
-// Field numbers of danube.StreamMessage; the golden test of the contract pins them.
+// Field numbers of `danube.StreamMessage`, pinned by the golden test of the protobuf API.
 const REQUEST_ID: u32 = 1;
 pub(crate) const MSG_ID: u32 = 2;
 pub(crate) const PAYLOAD: u32 = 3;
@@ -41,32 +41,33 @@ pub(crate) const ATTRIBUTES: u32 = 7;
 pub(crate) const SCHEMA_ID: u32 = 8;
 pub(crate) const SCHEMA_VERSION: u32 = 9;
 pub(crate) const ROUTING_KEY: u32 = 10;
-// A map is a repeated message of these two.
+// A protobuf map is encoded as repeated entries with these two fields.
 pub(crate) const ENTRY_KEY: u32 = 1;
 pub(crate) const ENTRY_VALUE: u32 = 2;
 
-/// Why bytes are not a record. Positions count from the record's first byte.
+/// The reason why bytes are not a valid record. Positions are relative to the start of the record.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RecordError {
-    /// Not even a header.
-    #[error("a record of `{0}` bytes is shorter than its header of {HEADER_LEN}")]
+    /// The input is shorter than the record header.
+    #[error("record of `{0}` bytes is shorter than the {HEADER_LEN}-byte header")]
     Short(usize),
-    /// Another layout.
-    #[error("record version `{0}` is not known; this broker reads {VERSION}, start a newer one")]
+    /// The record has an unsupported format version.
+    #[error("unsupported record version `{0}`; this broker reads version {VERSION}, so upgrade it")]
     Version(u8),
-    /// Not a protobuf message.
+    /// The body is not a valid protobuf message.
     #[error("damaged record: {what} at byte `{at}`")]
     Broken {
-        /// Where.
+        /// Byte position of the problem in the record.
         at: usize,
-        /// What is wrong there.
+        /// Description of the problem.
         what: &'static str,
     },
-    /// A number where the contract has text, or the other way round.
-    #[error("damaged record: field `{0}` has the wire type of another")]
+    /// The field with this number has the wrong protobuf wire type.
+    #[error("damaged record: field `{0}` has the wrong wire type")]
     WireType(u32),
-    /// A field that only a delivery has; it would disturb the one that is put behind.
-    #[error("damaged record: it contains field `{0}`, which is written on delivery only")]
+    /// The record contains a field that only the broker may add, and would conflict with the
+    /// broker's value.
+    #[error("damaged record: it contains field `{0}`, which only the broker may set")]
     DeliveryField(u32),
 }
 
@@ -76,14 +77,14 @@ impl From<Broken> for RecordError {
     }
 }
 
-/// A record whose fields have been found, and checked as far as a client would check them.
-/// A clone shares the bytes.
+/// A stored message whose fields have been located and validated as a client's decoder would.
+/// Cloning shares the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     bytes: Bytes,
-    /// Where the message begins: behind the header, if there is one.
+    /// Position at which the protobuf message starts: after the header, or 0 if there is no header.
     body: u32,
-    /// Whether it has any attribute of a task.
+    /// Whether the message has any task attribute.
     is_task: bool,
     producer_id: ProducerId,
     publish_time: WallMs,
@@ -94,7 +95,8 @@ pub struct Record {
     schema_version: Option<u32>,
 }
 
-/// A range of a record's bytes, in half the room: no record comes near 4 GiB.
+/// A byte range within a record. It uses `u32` to save space, since records are far smaller than 4
+/// GiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Span {
     start: u32,
@@ -103,7 +105,7 @@ struct Span {
 
 impl From<Range<usize>> for Span {
     fn from(range: Range<usize>) -> Span {
-        let narrow = |at| u32::try_from(at).expect("parse refuses what is longer than 4 GiB");
+        let narrow = |at| u32::try_from(at).expect("parse rejects records of 4 GiB or more");
         Span { start: narrow(range.start), end: narrow(range.end) }
     }
 }
@@ -115,10 +117,11 @@ impl Span {
 }
 
 impl Record {
-    /// Walks the fields of a stored record; copies and allocates nothing.
+    /// Validates a stored record and locates its fields, without copying or allocating.
     ///
     /// # Errors
-    /// [`RecordError`], when no client could decode the message or the layout is another one.
+    /// [`RecordError`] if the format version is unsupported or a client could not decode the
+    /// message.
     pub fn parse(bytes: Bytes) -> Result<Record, RecordError> {
         let Some((header, _)) = bytes.split_first_chunk::<HEADER_LEN>() else {
             return Err(RecordError::Short(bytes.len()));
@@ -130,8 +133,8 @@ impl Record {
         Record::walk(bytes, HEADER_LEN, ProducerId(u64::from_le_bytes(id)))
     }
 
-    /// Walks the fields of a message without a header, as clients of the native wire get it. Its
-    /// producer has no id here.
+    /// Parses a message without the record header, as clients of the native protocol receive it.
+    /// The producer id is set to 0.
     ///
     /// # Errors
     /// As [`Record::parse`].
@@ -163,12 +166,13 @@ impl Record {
         Ok(record)
     }
 
-    /// A field that comes twice counts as it came last, as everywhere in protobuf.
+    /// Validates and records one field. If a field occurs twice the last value wins, as usual in
+    /// protobuf.
     fn take(&mut self, bytes: &[u8], number: u32, value: Value) -> Result<(), RecordError> {
         match (number, value) {
             (REQUEST_ID, Value::Number(_)) => {}
             (SCHEMA_ID, Value::Number(id)) => self.schema_id = Some(id),
-            // Protobuf keeps the low half of a number that is too long for its field.
+            // Protobuf truncates an oversized varint to the low 32 bits.
             (SCHEMA_VERSION, Value::Number(version)) => self.schema_version = Some(version as u32),
             (PUBLISH_TIME, Value::Number(at)) => self.publish_time = WallMs(at),
             (PAYLOAD, Value::Delimited(range)) => self.payload = range.into(),
@@ -184,74 +188,76 @@ impl Record {
             }
             (MSG_ID | SUBSCRIPTION_NAME, _) => return Err(RecordError::DeliveryField(number)),
             (REQUEST_ID..=ROUTING_KEY, _) => return Err(RecordError::WireType(number)),
-            // A later version of the contract; clients skip it too.
+            // Skip unknown fields from later protocol versions, as clients do.
             _ => {}
         }
         Ok(())
     }
 
-    /// Who published it.
+    /// Returns the id of the producer that published the message.
     pub fn producer_id(&self) -> ProducerId {
         self.producer_id
     }
 
-    /// When the producer says it published it.
+    /// Returns the publish time according to the producer's clock.
     pub fn publish_time(&self) -> WallMs {
         self.publish_time
     }
 
-    /// The producer's name; empty when it gave none.
+    /// Returns the producer's name, which is empty if the producer set none.
     pub fn producer_name(&self) -> &str {
         self.text(self.producer_name.range())
     }
 
-    /// The key that the producer gave.
+    /// Returns the routing key, if the producer set one.
     pub fn routing_key(&self) -> Option<&str> {
         self.routing_key.map(|span| self.text(span.range()))
     }
 
-    /// The key that KeyShared orders by: the routing key, else the producer's name.
+    /// Returns the key by which key-shared subscriptions order messages: the routing key if set,
+    /// otherwise the producer's name.
     pub fn key(&self) -> &str {
         self.routing_key().unwrap_or_else(|| self.producer_name())
     }
 
-    /// The id of the payload's schema, where the producer gave one.
+    /// Returns the id of the payload's schema, if the producer set one.
     pub fn schema_id(&self) -> Option<u64> {
         self.schema_id
     }
 
-    /// The version of the payload's schema, where the producer gave one.
+    /// Returns the version of the payload's schema, if the producer set one.
     pub fn schema_version(&self) -> Option<u32> {
         self.schema_version
     }
 
-    /// The payload, sharing the record's memory.
+    /// Returns the payload without copying it.
     pub fn payload(&self) -> Bytes {
         self.bytes.slice(self.payload.range())
     }
 
-    /// The value of attribute `key`, found by walking.
+    /// Returns the value of the attribute `key`. Scans all attributes.
     pub fn attribute(&self, key: &str) -> Option<&str> {
         self.entries().filter(|(found, _)| *found == key).map(|(_, value)| value).last()
     }
 
-    /// All attributes.
+    /// Returns a copy of all attributes.
     pub fn attributes(&self) -> BTreeMap<String, String> {
         self.entries().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
 
-    /// The message as stored: protobuf, without `msg_id` and `subscription_name`.
+    /// Returns the stored protobuf message, without the record header, `msg_id` and
+    /// `subscription_name`.
     pub fn body(&self) -> &[u8] {
         &self.bytes[self.body as usize..]
     }
 
-    /// The whole record, as [`Record::parse`] took it.
+    /// Returns the whole record as it was passed to [`Record::parse`].
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The whole message, decoded: for peeking, dead-letter copies and tests. Deliveries do
-    /// without.
+    /// Decodes the record into a complete `StreamMessage`. Used for peeking, dead-lettering and
+    /// tests; normal deliveries avoid decoding.
     pub fn to_message(
         &self,
         topic: &TopicName,
@@ -260,7 +266,7 @@ impl Record {
         subscription: Option<&SubscriptionName>,
     ) -> StreamMessage {
         let stored = StreamMessage::decode(self.bytes.slice(self.body as usize..))
-            .expect("parse refuses whatever a client could not decode");
+            .expect("parse rejects records that cannot be decoded");
         StreamMessage {
             msg_id: Some(MsgId {
                 producer_id: self.producer_id.0,
@@ -274,10 +280,10 @@ impl Record {
     }
 
     fn text(&self, range: Range<usize>) -> &str {
-        str_at(&self.bytes, &range).expect("parse checks every text")
+        str_at(&self.bytes, &range).expect("parse validates every string")
     }
 
-    /// All attributes as they lie, without a copy.
+    /// Iterates over the attributes in stored order, without copying.
     pub fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
         Fields::within(&self.bytes, self.body as usize..self.bytes.len()).filter_map(|field| {
             match field {
@@ -296,7 +302,8 @@ fn str_at<'a>(bytes: &'a [u8], range: &Range<usize>) -> Option<&'a str> {
     std::str::from_utf8(bytes.get(range.clone())?).ok()
 }
 
-/// `range`, if it holds UTF-8: clients refuse a whole message for one bad text.
+/// Returns `range` if it holds valid UTF-8. Clients reject a whole message if one string is
+/// invalid.
 fn text(bytes: &[u8], range: Range<usize>) -> Result<Range<usize>, RecordError> {
     match str_at(bytes, &range) {
         Some(_) => Ok(range),
@@ -304,7 +311,8 @@ fn text(bytes: &[u8], range: Range<usize>) -> Result<Range<usize>, RecordError> 
     }
 }
 
-/// Where key and value of the attribute at `range` lie; what is left out is empty.
+/// Returns the byte ranges of the key and the value of the attribute at `range`. An omitted key or
+/// value has an empty range.
 fn entry(bytes: &[u8], range: Range<usize>) -> Result<(Range<usize>, Range<usize>), RecordError> {
     let (mut key, mut value) = (0..0, 0..0);
     let at = range.start;

@@ -1,25 +1,25 @@
-//! A refusal as a status code, and back.
+//! The only mapping between [`Fault`] and gRPC status codes.
 //!
-//! The codes are chosen for what the official clients do with them: they retry UNAVAILABLE and
-//! RESOURCE_EXHAUSTED, and hand everything else to the application. One of them answers
-//! FAILED_PRECONDITION and PERMISSION_DENIED at publish by trying again without a pause, so a
-//! message rejected for its content must be a [`FaultKind::Invalid`].
-//!
-//! Law: this is the only place where a [`Fault`] meets a status code.
+//! The codes are chosen for how the upstream clients react: they retry `UNAVAILABLE` and
+//! `RESOURCE_EXHAUSTED`, and return other errors to the application. One client also retries a
+//! publish without backoff on `FAILED_PRECONDITION` and `PERMISSION_DENIED`, so a message rejected
+//! for its content must be a [`FaultKind::Invalid`].
 
 use danube_core::{Fault, FaultKind, text};
 use std::borrow::Cow;
 use tonic::{Code, Status};
 
-/// Said after every [`FaultKind::Exhausted`], whose cause passes by itself.
+/// Appended to the message of every [`FaultKind::Exhausted`] error, which is transient.
+/// [`from_status`] removes it again by exact match.
 const RETRY_HINT: &str = "; try again in about 200 ms, and more slowly each time";
 
-/// Longest status message after percent-encoding, in bytes. It travels in a header, and grpcio
-/// begins to refuse responses at 8 KiB of headers; the client then sees an outage, not the refusal.
+/// Maximum length of a status message after percent-encoding, in bytes. The message is sent in a
+/// header, and grpcio starts to reject responses at 8 KiB of headers, which the client would see as
+/// an outage instead of the error.
 pub const STATUS_LEN_MAX: usize = 6_144;
 
-/// `fault` as the status that goes over the wire. A fault of kind
-/// [`Exhausted`](FaultKind::Exhausted) says when to come back.
+/// Converts `fault` to a gRPC status. The message of an [`Exhausted`](FaultKind::Exhausted) error
+/// gets a hint on when to retry.
 pub fn to_status(fault: &Fault) -> Status {
     let code = match fault.kind {
         FaultKind::Retry => Code::Unavailable,
@@ -47,7 +47,8 @@ fn fit_header(message: &str) -> Cow<'_, str> {
     }
 }
 
-/// A code as metrics and programs name it.
+/// Returns the snake_case name of a gRPC status code, as used in metric labels and machine-readable
+/// output.
 pub fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "ok",
@@ -70,8 +71,9 @@ pub fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// What a client of ours makes of a status: the inverse of [`to_status`], and for codes that we
-/// never send the kind whose remedy fits. A status without a message gets the name of its code.
+/// Converts a gRPC status to a [`Fault`]; the inverse of [`to_status`]. Codes that the broker never
+/// sends map to the kind with the same remedy. An empty message is replaced by the code's
+/// description.
 pub fn from_status(status: &Status) -> Fault {
     let kind = match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled => {

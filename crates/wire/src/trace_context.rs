@@ -1,37 +1,35 @@
-//! W3C trace context in the attributes of a message: whose trace it belongs to.
-//!
-//! What is left to others: making spans and sending them anywhere. Law: text that is not exactly
-//! what the recommendation allows is no context, and hostile text costs no allocation.
+//! Parses and formats the W3C Trace Context attributes of a message. Parsing is strict and does not
+//! allocate.
 
 use std::fmt;
 
-/// The attribute that names trace and span.
+/// Name of the attribute that holds the trace id and the parent span id.
 pub const TRACEPARENT: &str = "traceparent";
-/// The attribute that vendors add to.
+/// Name of the attribute that holds vendor-specific trace data.
 pub const TRACESTATE: &str = "tracestate";
 
-/// Length of a context of version 00.
+/// Length of a version 00 `traceparent` value, in bytes.
 const LEN: usize = 55;
-/// The flag that says that the trace is recorded.
+/// The trace flag that marks a trace as sampled.
 const SAMPLED: u8 = 1;
 
-/// A `traceparent`.
+/// A parsed W3C `traceparent` value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceParent {
-    /// Which trace; not all zeros.
+    /// The trace id, which is never all zeros.
     pub trace_id: [u8; 16],
-    /// Which span of it sent the message; not all zeros.
+    /// The id of the span that sent the message, which is never all zeros.
     pub span_id: [u8; 8],
-    /// The lowest bit says whether the trace is recorded.
+    /// The trace flags. The lowest bit is set if the trace is sampled.
     pub flags: u8,
 }
 
 impl TraceParent {
-    /// Reads the value of the attribute; `None` when it is none.
+    /// Parses a `traceparent` value. Returns `None` if it is invalid.
     pub fn parse(text: &str) -> Option<TraceParent> {
         let bytes = text.as_bytes();
         let version = hex::<1>(bytes.get(0..2)?)?[0];
-        // A later version may say more behind another dash, and means the same by the first parts.
+        // Later versions may append fields after another dash. The first four keep their meaning.
         let has_end = match version {
             0 => bytes.len() == LEN,
             0xff => false,
@@ -49,7 +47,7 @@ impl TraceParent {
         (parent.trace_id != [0; 16] && parent.span_id != [0; 8]).then_some(parent)
     }
 
-    /// Whether the trace is recorded.
+    /// Checks whether the trace's sampled flag is set.
     pub fn is_sampled(&self) -> bool {
         self.flags & SAMPLED != 0
     }
@@ -65,7 +63,7 @@ impl fmt::Display for TraceParent {
     }
 }
 
-/// Lower-case hexadecimal digits, two for each byte.
+/// Decodes exactly `LEN` bytes from lower-case hexadecimal.
 fn hex<const LEN: usize>(text: &[u8]) -> Option<[u8; LEN]> {
     let digit = |digit: u8| match digit {
         b'0'..=b'9' => Some(digit - b'0'),

@@ -1,11 +1,9 @@
-//! Unary calls with one codec for all of them, and what clients of streams have in common with those.
+//! The shared implementation behind the gRPC clients and servers that `build.rs` generates.
 //!
-//! What a plain tonic client or server makes of a method is compiled anew for each pair of messages,
-//! and there are more than a hundred. Here a request or an answer is bytes between the codec and one
-//! small generic step, so that everything else is compiled once. The clients and servers that
-//! `build.rs` generates look as tonic's do and call these functions.
-//!
-//! Law: a message is encoded straight into the buffer that is sent, and decoded from the one that came.
+//! tonic's generated code is monomorphized for each request and response type, and there are more
+//! than a hundred methods. Here unary calls share one codec that works on bytes, so most of the
+//! code is compiled once. Messages are still encoded directly into the send buffer and decoded from
+//! the receive buffer.
 
 use crate::connect::Channel;
 use bytes::{Buf, Bytes};
@@ -28,14 +26,14 @@ use tonic::server::UnaryService;
 use tonic::{GrpcMethod, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-/// A message on its way out.
+/// An object-safe protobuf message that can be sent as a request or a response.
 pub trait Outgoing: Send + Sync {
-    /// Writes it as Protobuf.
+    /// Encodes the message into the send buffer.
     ///
     /// # Errors
-    /// When there is no room for it.
+    /// The buffer has insufficient capacity.
     fn write(&self, to: &mut EncodeBuf<'_>) -> Result<(), prost::EncodeError>;
-    /// The same for a message that travels inside another.
+    /// Encodes the message into a new buffer, for embedding in another message.
     fn encoded(&self) -> Bytes;
 }
 
@@ -52,7 +50,7 @@ impl<T: Message> Outgoing for T {
 type Boxed = Box<dyn Outgoing>;
 type Answer<T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send>>;
 
-/// Messages out, bytes in.
+/// A codec that encodes any [`Outgoing`] message and leaves received messages undecoded.
 #[derive(Debug, Default, Clone, Copy)]
 struct BytesCodec;
 
@@ -89,15 +87,15 @@ impl Decoder for BytesCodec {
     }
 }
 
-/// Reads an answer that was [forwarded](Client::forward).
+/// Decodes a message, such as a response returned by [`Client::forward`].
 ///
 /// # Errors
-/// `Internal`: it is none.
+/// `INTERNAL` if the bytes are not a valid `T`.
 pub fn decode<T: Message + Default>(bytes: Bytes) -> Result<T, Status> {
     T::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// What the generated clients have in common: a connection, and limits.
+/// The channel and call settings that every generated gRPC client wraps.
 #[derive(Debug, Clone)]
 pub struct Client<C = Channel>(tonic::client::Grpc<C>);
 
@@ -107,7 +105,7 @@ where
     C::ResponseBody: http_body::Body<Data = Bytes> + Send + 'static,
     <C::ResponseBody as http_body::Body>::Error: Into<StdError>,
 {
-    /// A client on `channel`.
+    /// Creates a client on `channel`.
     pub fn new(channel: C) -> Self {
         Client(tonic::client::Grpc::new(channel))
     }
@@ -117,7 +115,7 @@ where
         Client(tonic::client::Grpc::with_origin(channel, origin))
     }
 
-    /// The same, which takes answers of up to `limit` bytes.
+    /// Limits responses to `limit` bytes.
     #[must_use]
     pub fn max_decoding_message_size(self, limit: usize) -> Self {
         Client(self.0.max_decoding_message_size(limit))
@@ -141,10 +139,10 @@ where
         Client(self.0.accept_compressed(encoding))
     }
 
-    /// Calls the method `path`.
+    /// Calls the unary method `path`.
     ///
     /// # Errors
-    /// The server's status, or what became of the connection.
+    /// The server's error status, or a transport error.
     pub async fn call<R, T>(
         &mut self,
         path: &'static str,
@@ -155,13 +153,13 @@ where
         T: Message + Default,
     {
         let request = with_method(path, request.map(|message| Box::new(message) as Boxed));
-        // Boxed, so that the futures of the callers stay small.
+        // Box the future to keep the callers' futures small.
         let answer = Box::pin(self.forward(path, request)).await?;
         let (metadata, bytes, extensions) = answer.into_parts();
         Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
     }
 
-    /// Calls the method `path`, and leaves the answer as it comes: for who hands it on.
+    /// Calls the unary method `path` and returns the response undecoded, for forwarding.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -174,7 +172,8 @@ where
         self.0.unary(request, PathAndQuery::from_static(path), BytesCodec).await
     }
 
-    /// The same for a method that answers with a stream.
+    /// Calls the server-streaming method `path` and returns the responses undecoded, for
+    /// forwarding.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -187,7 +186,7 @@ where
         self.0.server_streaming(request, PathAndQuery::from_static(path), BytesCodec).await
     }
 
-    /// Calls the method `path`, which answers with a stream.
+    /// Calls the server-streaming method `path`.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -207,7 +206,7 @@ where
             .await
     }
 
-    /// Calls the method `path`, with streams both ways.
+    /// Calls the bidirectional streaming method `path`.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -241,10 +240,10 @@ fn with_method<T>(path: &'static str, mut request: Request<T>) -> Request<T> {
     request
 }
 
-/// What answers one call.
+/// A type-erased handler for a single unary call.
 pub struct Handler(Box<dyn FnOnce(Request<Bytes>) -> Answer<Boxed> + Send>);
 
-/// Handles a call by `answer`.
+/// Wraps a typed async function as a [`Handler`] that decodes the request and encodes the response.
 pub fn handler<R, T, F>(answer: impl FnOnce(Request<R>) -> F + Send + 'static) -> Handler
 where
     R: Message + Default + 'static,
@@ -263,7 +262,7 @@ where
     }))
 }
 
-/// Hands over to tonic, which calls it once.
+/// Adapts a [`Handler`] to tonic's `UnaryService`, which tonic calls exactly once.
 struct Once(Option<Handler>);
 
 impl UnaryService<Bytes> for Once {
@@ -273,16 +272,18 @@ impl UnaryService<Bytes> for Once {
     fn call(&mut self, request: Request<Bytes>) -> Answer<Boxed> {
         match self.0.take() {
             Some(Handler(handle)) => handle(request),
-            None => Box::pin(ready(Err(Status::internal("the call was answered before")))),
+            None => Box::pin(ready(Err(Status::internal(
+                "internal error: the handler of a unary call was invoked twice",
+            )))),
         }
     }
 }
 
-/// An answer of a generated server.
+/// The response future of a generated gRPC server.
 pub type Served = Pin<Box<dyn Future<Output = Result<HttpResponse<Body>, Infallible>> + Send>>;
 
-/// Has `request` answered by `handler`, or as a method that is not known where there is none. Requests
-/// of more than `limit` bytes are refused.
+/// Serves a unary call with `handler`, or responds with `UNIMPLEMENTED` if it is `None`. Requests
+/// larger than `limit` bytes are rejected.
 pub fn serve(handler: Option<Handler>, request: HttpRequest<Body>, limit: Option<usize>) -> Served {
     let options = ServerOptions { max_decoding_message_size: limit, ..ServerOptions::default() };
     options.unary(handler, request)
@@ -351,7 +352,7 @@ impl ServerOptions {
     }
 }
 
-/// A closure as the service that tonic calls.
+/// Adapts a closure to the `Service` trait that tonic calls.
 struct Method<M>(M);
 
 impl<R, T, F, M> tonic::codegen::Service<Request<R>> for Method<M>
@@ -372,7 +373,7 @@ where
     }
 }
 
-/// Answers a call with streams both ways, whose messages have `limit` bytes at most.
+/// Serves a bidirectional streaming call whose request messages are limited to `limit` bytes.
 pub async fn serve_duplex<R, T, S>(
     request: HttpRequest<Body>,
     limit: usize,

@@ -1,4 +1,4 @@
-//! Connections to a small broker with certificates made here, and the rules for addresses.
+//! Tests of TLS connections to a stub broker with generated certificates, and of address parsing.
 
 use super::*;
 use crate::proto::danube as proto;
@@ -14,7 +14,7 @@ use tonic::{Code, Response};
 
 const TOKEN: &str = "eyJ.token";
 
-/// Who signs certificates, and its own.
+/// A test certificate authority.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     ca: Vec<u8>,
@@ -29,7 +29,7 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), ca }
     }
 
-    /// A certificate for `name`, and its key.
+    /// Issues a certificate for `name`, and returns it with its key.
     fn identity(&self, name: &str, until_year: i32) -> (Vec<u8>, Vec<u8>) {
         let mut params = CertificateParams::new([name.to_owned()]).expect("a name");
         params.not_after = date_time_ymd(until_year, 1, 1);
@@ -39,7 +39,7 @@ impl Authority {
     }
 }
 
-/// Serves lookups to who shows the token, and says what it was asked.
+/// A stub broker that answers partition lookups only for the right token.
 struct Broker;
 
 #[tonic::async_trait]
@@ -65,7 +65,7 @@ impl Discovery for Broker {
     }
 }
 
-/// The port of a broker, with TLS if it has a certificate.
+/// Starts a stub broker, with TLS if configured, and returns its port.
 async fn serve(tls: Option<ServerTlsConfig>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("bound").port();
@@ -87,7 +87,7 @@ async fn ask(channel: Channel) -> Result<(), Status> {
     DiscoveryClient::new(channel).topic_partitions(request).await.map(drop)
 }
 
-/// Connects and asks; what came of it, with the port as `PORT`.
+/// Connects, makes one call and describes the result, with the port replaced by `PORT`.
 async fn attempt(scheme: &str, port: u16, credentials: Credentials) -> String {
     let connector = Connector { credentials, ..Connector::default() };
     let said = match connector.connect(&format!("{scheme}localhost:{port}")).await {
@@ -176,8 +176,8 @@ async fn what_stops_a_secure_connection_is_said_in_plain_words() {
         no secure connection to `https://localhost:PORT`: its certificate comes from an authority that is not trusted here; give that authority's certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in `<data-dir>/tls/ca.pem`
         no secure connection to `https://localhost:PORT`: its certificate comes from an authority that is not trusted here; give that authority's certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in `<data-dir>/tls/ca.pem`
         no secure connection to `https://localhost:PORT`: its certificate has expired; renew it, and check the clock of this machine
-        no secure connection to `https://localhost:PORT`: its certificate is for other names; connect by a name that is in it, or have this one put in
-        no secure connection to `https://localhost:PORT`: it does not speak TLS; write `http://` if this broker is meant to be without
+        no secure connection to `https://localhost:PORT`: its certificate is for other names; connect with a host name that it lists, or reissue it for this one
+        no secure connection to `https://localhost:PORT`: it does not speak TLS; use `http://` if this broker runs without TLS
         broken"#]].assert_eq(&said.join("\n"));
 }
 

@@ -1,4 +1,5 @@
-//! A delivery is what prost would have written, alone and through the generated server.
+//! Tests that a delivery decodes to the expected message, both directly and through the generated
+//! server.
 
 use super::*;
 use crate::connect::Connector;
@@ -53,7 +54,7 @@ proptest! {
     }
 }
 
-/// Sends what it is asked for: as many messages as the consumer's id says, then ends.
+/// A stub service that streams as many messages as the consumer id, then ends with an error.
 struct Echo;
 
 fn numbered(n: u64) -> Delivery {

@@ -1,9 +1,10 @@
-//! From a message to its record.
+//! Encodes a message as a record.
 //!
-//! Written field by field rather than by prost, because the message that a client sent holds what
-//! a record must not (`msg_id`, forged attributes) and taking that out first would mean copying it.
+//! The fields are written by hand instead of by prost, because a client's message can contain
+//! fields that must not be stored (`msg_id`, reserved attributes), and removing them first would
+//! copy the message.
 //!
-//! Law: one message has one encoding, the one that prost would give it.
+//! Invariant: the encoding is deterministic and identical to prost's.
 
 use super::{
     ATTRIBUTES, ENTRY_KEY, ENTRY_VALUE, HEADER_LEN, PAYLOAD, PRODUCER_NAME, PUBLISH_TIME,
@@ -14,30 +15,30 @@ use crate::protobuf;
 use bytes::{BufMut, Bytes, BytesMut};
 use danube_core::ProducerId;
 
-/// The record of a message that a client published: reserved attributes are stripped, `msg_id`
-/// and `subscription_name` left out. The payload is copied once.
+/// Encodes a message published by a client as a record, omitting `msg_id`, `subscription_name` and
+/// reserved attributes. Copies the payload once.
 pub fn encode(producer_id: ProducerId, message: &StreamMessage) -> Bytes {
     write(producer_id, message, |key| !header::is_reserved(key))
 }
 
-/// The record of a message that the broker itself made, such as a dead-letter copy: as
-/// [`encode`], but reserved attributes stay.
+/// Encodes a message created by the broker, such as a dead letter. Unlike [`encode`], it keeps
+/// reserved attributes.
 pub fn encode_trusted(producer_id: ProducerId, message: &StreamMessage) -> Bytes {
     write(producer_id, message, |_| true)
 }
 
-/// Bytes that the message in the record of `message` takes when reserved attributes are stripped;
-/// the record itself is [`HEADER_LEN`] longer.
+/// Returns the size of the record body that [`encode`] produces for `message`. The whole record is
+/// [`HEADER_LEN`] bytes longer.
 pub fn body_len(message: &StreamMessage) -> usize {
     message_len(message, |key| !header::is_reserved(key))
 }
 
-/// Length of a number field that is left out when 0.
+/// Returns the encoded size of a varint field, which is omitted if its value is 0.
 fn number_len(field: u32, value: u64) -> usize {
     if value == 0 { 0 } else { protobuf::number_len(field, value) }
 }
 
-/// Length of a field of text or bytes that is left out when empty.
+/// Returns the encoded size of a string or bytes field, which is omitted if it is empty.
 fn content_len(field: u32, len: usize) -> usize {
     if len == 0 { 0 } else { protobuf::delimited_len(field, len) }
 }
@@ -73,7 +74,8 @@ fn put_content(out: &mut BytesMut, field: u32, content: &[u8]) {
     }
 }
 
-/// Fields in ascending order, defaults left out, attributes by key: one message, one encoding.
+/// Writes a record in canonical form: fields in ascending order, defaults omitted, attributes
+/// sorted by key. `keeps` selects the attributes to store.
 fn write(
     producer_id: ProducerId,
     message: &StreamMessage,
@@ -92,7 +94,7 @@ fn write(
         put_content(&mut out, ENTRY_KEY, key.as_bytes());
         put_content(&mut out, ENTRY_VALUE, value.as_bytes());
     }
-    // These say by their presence whether they were given, so a 0 or "" is written too.
+    // These fields have explicit presence, so 0 and "" are written too.
     if let Some(id) = message.schema_id {
         protobuf::put_number(&mut out, SCHEMA_ID, id);
     }
@@ -102,6 +104,6 @@ fn write(
     if let Some(key) = &message.routing_key {
         protobuf::put_delimited(&mut out, ROUTING_KEY, key.as_bytes());
     }
-    debug_assert_eq!(out.len(), len, "the length is computed field by field, as they are written");
+    debug_assert_eq!(out.len(), len, "message_len must match the bytes written");
     out.freeze()
 }

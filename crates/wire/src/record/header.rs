@@ -1,36 +1,36 @@
-//! Attributes in which the broker says where a message has been.
+//! Names of the attributes in which the broker records a message's dead-letter, replay and recovery
+//! history.
 //!
-//! Law: they are the broker's alone: what a client publishes under these names is stripped, so
-//! that nobody can forge them.
+//! Invariant: these attributes are stripped from client publishes, so clients cannot forge them.
 
 use danube_core::task::attribute::{ANSWER, CHECKPOINT, SCHEDULE, SCHEDULED_FOR};
 
-/// The topic in which a dead letter failed for the first time.
+/// Attribute with the topic in which a dead letter first failed.
 pub const ORIGINAL_TOPIC: &str = "x-original-topic";
-/// The subscription in which it failed.
+/// Attribute with the subscription in which a dead letter first failed.
 pub const ORIGINAL_SUBSCRIPTION: &str = "x-original-subscription";
-/// Its offset in [`ORIGINAL_TOPIC`].
+/// Attribute with a dead letter's offset in its [`ORIGINAL_TOPIC`].
 pub const ORIGINAL_TOPIC_OFFSET: &str = "x-original-topic-offset";
-/// Who published it there.
+/// Attribute with the id of the producer that originally published a dead letter.
 pub const ORIGINAL_PRODUCER_ID: &str = "x-original-producer-id";
-/// The broker that served it there.
+/// Attribute with the address of the broker that served a dead letter's original topic.
 pub const ORIGINAL_BROKER_ADDR: &str = "x-original-broker-addr";
-/// The policy that made a dead letter of it.
+/// Attribute with the poison policy that dead-lettered the message.
 pub const POISON_POLICY: &str = "x-poison-policy";
-/// Deliveries that were made before it counted as poison.
+/// Attribute with the number of delivery attempts made before the message was dead-lettered.
 pub const DELIVERY_ATTEMPT: &str = "x-delivery-attempt";
-/// Why the last one failed, where that is known.
+/// Attribute with the reason why the last delivery attempt failed, if it is known.
 pub const FAILURE_REASON: &str = "x-failure-reason";
-/// The dead-letter topic from which it was published again.
+/// Attribute with the dead-letter topic from which the message was replayed.
 pub const REPLAYED_FROM: &str = "x-replayed-from";
-/// The same, under the name that the existing product has for it.
+/// The upstream Danube project's name for the attribute [`REPLAYED_FROM`]. It has the same value.
 pub const REPLAYED_FROM_DLQ: &str = "x-danube-replayed-from-dlq";
-/// The subscription in which it had failed.
+/// Attribute with the subscription in which a replayed message had failed.
 pub const REPLAYED_SUBSCRIPTION: &str = "x-danube-replayed-subscription";
-/// How often it was.
+/// Attribute with the number of times that the message has been replayed.
 pub const REPLAY_COUNT: &str = "x-replay-count";
-/// The broker and the offset, as `BROKER:OFFSET`, of a message that was acknowledged before a failover and published again when
-/// that broker's disk came back.
+/// Attribute with the original broker and offset, as `BROKER:OFFSET`, of a message that was
+/// acknowledged before a failover and republished after that broker's disk was recovered.
 pub const RECOVERED_FROM: &str = "x-recovered-from";
 
 const RESERVED_PREFIXES: [&str; 7] = [
@@ -44,7 +44,8 @@ const RESERVED_PREFIXES: [&str; 7] = [
 ];
 const RESERVED: [&str; 5] = ["x-task-path", CHECKPOINT, ANSWER, SCHEDULE, SCHEDULED_FOR];
 
-/// Whether `key` is an attribute that the broker strips from what clients publish.
+/// Checks whether the attribute `key` is reserved for the broker and is stripped from client
+/// publishes.
 pub fn is_reserved(key: &str) -> bool {
     RESERVED.contains(&key) || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }

@@ -1,12 +1,11 @@
-//! Records of the native wire: the message as its producer encoded it, between the record's
-//! header and the producer's name.
+//! Builds records from messages received over the native protocol: the record header, the message
+//! exactly as the producer encoded it, then the producer's name.
 //!
-//! Protobuf lets fields follow in any order, so nothing of the message is taken apart; it is only
-//! walked, for what no client could decode and for what is the broker's to say. What is left to
-//! others: limits on size, schemas.
+//! Protobuf allows fields in any order, so the message is only scanned for invalid encodings and
+//! for fields that are reserved for the broker. Size limits and schemas are checked elsewhere.
 //!
-//! Law: a record made here is one that [`Record::parse`](super::Record::parse) takes, and nobody
-//! can forge with it what the broker says of a message.
+//! Invariant: [`Record::parse`](super::Record::parse) accepts every record built here, and a client
+//! cannot forge a field or attribute that the broker sets.
 
 use super::{
     ATTRIBUTES, HEADER_LEN, PAYLOAD, PRODUCER_NAME, PUBLISH_TIME, REQUEST_ID, ROUTING_KEY,
@@ -23,30 +22,31 @@ use danube_core::task::attribute::PREFIX;
 use prost::Message as _;
 use std::ops::Range;
 
-/// A message that may be stored, and what its broker wants to know of it. Ranges are positions
-/// in the bytes that were checked.
+/// The result of validating an encoded message, with the fields that the broker needs. Ranges refer
+/// to the buffer that was passed to [`check`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Checked {
-    /// Where the payload lies.
+    /// Byte range of the payload.
     pub payload: Range<usize>,
-    /// The schema that the producer gave.
+    /// The schema id, if the producer set one.
     pub schema_id: Option<u64>,
-    /// Its version.
+    /// The schema version, if the producer set one.
     pub schema_version: Option<u32>,
-    /// Where the value of the attribute `traceparent` lies.
+    /// Byte range of the value of the `traceparent` attribute.
     pub traceparent: Option<Range<usize>>,
-    /// Where the value of the attribute `tracestate` lies.
+    /// Byte range of the value of the `tracestate` attribute.
     pub tracestate: Option<Range<usize>>,
-    /// Whether it has any attribute of a task.
+    /// Whether the message has any task attribute.
     pub is_task: bool,
-    /// Whether there are attributes that only the broker may write.
+    /// Whether the message has attributes that are reserved for the broker and must be stripped.
     has_reserved: bool,
 }
 
-/// Walks the encoded message at `range` of `bytes`; copies and allocates nothing.
+/// Validates the encoded message at `range` of `bytes`, without copying or allocating.
 ///
 /// # Errors
-/// [`RecordError`]: no client could decode it, or it has a field that the broker writes.
+/// [`RecordError`] if a client could not decode the message, or if it has a field that only the
+/// broker may set.
 pub fn check(bytes: &[u8], range: Range<usize>) -> Result<Checked, RecordError> {
     let mut checked = Checked::default();
     for field in Fields::within(bytes, range) {
@@ -81,7 +81,8 @@ pub fn check(bytes: &[u8], range: Range<usize>) -> Result<Checked, RecordError> 
     Ok(checked)
 }
 
-/// What goes around the messages of one producer.
+/// The pre-encoded record header and producer name that are written around each message of one
+/// producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wrapping {
     producer_id: ProducerId,
@@ -91,7 +92,7 @@ pub struct Wrapping {
 }
 
 impl Wrapping {
-    /// For the messages of producer `name`, known as `producer_id`.
+    /// Encodes the header and trailer for the records of one producer.
     pub fn new(producer_id: ProducerId, name: &ProducerName) -> Wrapping {
         let mut front = [VERSION; HEADER_LEN];
         front[1..].copy_from_slice(&producer_id.0.to_le_bytes());
@@ -100,18 +101,18 @@ impl Wrapping {
         Wrapping { producer_id, name: name.clone(), front, back: back.into() }
     }
 
-    /// What it points to that each message needs.
+    /// Returns the cache lines of the heap data that is read for each message, for prefetching.
     pub fn lines(&self) -> Lines {
         Lines::of(&*self.back)
     }
 
-    /// Bytes that the record of a message of `len` bytes takes at most.
+    /// Returns the maximum size of the record for an encoded message of `len` bytes.
     pub fn record_len_max(&self, len: usize) -> usize {
         self.front.len() + len + self.back.len()
     }
 
-    /// Writes the record of the checked message at `range` of `bytes`. The payload is copied
-    /// once, and reserved attributes are left out.
+    /// Writes the record for the validated message at `range` of `bytes`, omitting reserved
+    /// attributes. Copies the payload once.
     pub fn write(
         &self,
         bytes: &Bytes,
@@ -128,8 +129,10 @@ impl Wrapping {
     }
 
     fn stripped(&self, message: Bytes) -> Bytes {
-        let mut message = StreamMessage::decode(message)
-            .expect("what was checked can be decoded, and the numbers are the same");
+        let mut message = StreamMessage::decode(message).expect(
+            "a validated native message decodes as a StreamMessage, which has the same field \
+                 numbers",
+        );
         message.producer_name = self.name.to_string();
         super::encode(self.producer_id, &message)
     }

@@ -1,6 +1,5 @@
-//! A record as a task: what it asks of its queue, and what the broker sends along with it.
-//!
-//! Law: a record without such attributes is not walked a second time.
+//! Reads the task attributes of a record, and attaches a task's saved checkpoint and answer for
+//! delivery. Records without task attributes are not scanned again.
 
 use super::{ATTRIBUTES, ENTRY_KEY, ENTRY_VALUE, Record};
 use crate::protobuf;
@@ -10,7 +9,8 @@ use danube_core::delivery::records::Saved;
 use danube_core::task::{KEY_LEN_MAX, Task, attribute};
 
 impl Record {
-    /// What it asks of its queue, if anything. An attribute that is wrong was stored before it had a meaning, and has none.
+    /// Returns the message's task options, or `None` if it has no task attributes. Invalid values
+    /// are ignored: they were stored before the attribute had a meaning.
     #[inline]
     pub fn task(&self) -> Option<Box<Task>> {
         self.is_task.then(|| {
@@ -20,14 +20,16 @@ impl Record {
         })
     }
 
-    /// Whose work it is: its fairness key, else its routing key, else nobody's.
+    /// Returns the key used for fair scheduling: the fairness key attribute, otherwise the routing
+    /// key, otherwise an empty string. Long keys are truncated.
     pub fn fairness_key(&self) -> &str {
         let named = self.is_task.then(|| self.attribute(attribute::FAIRNESS_KEY)).flatten();
         let key = named.or(self.routing_key()).unwrap_or_default();
         &key[..key.floor_char_boundary(KEY_LEN_MAX)]
     }
 
-    /// The same message with its checkpoint and its answer.
+    /// Returns a copy of the record with the task's saved checkpoint and answer added as Base64
+    /// attributes.
     #[must_use]
     pub fn with_saved(&self, saved: &Saved) -> Record {
         let checkpoint = Some(&saved.checkpoint).filter(|it| !it.is_empty());
@@ -48,7 +50,7 @@ impl Record {
         Record { bytes: bytes.freeze(), ..self.clone() }
     }
 
-    /// The bytes of an attribute that [`with_saved`](Self::with_saved) has added.
+    /// Decodes an attribute that [`with_saved`](Self::with_saved) added.
     pub fn saved(&self, name: &str) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(self.attribute(name)?).ok()
     }

@@ -1,4 +1,4 @@
-//! The layout byte by byte, and what becomes of bytes that are not a record.
+//! Tests of the record layout and of parsing invalid records.
 
 use super::*;
 use expect_test::expect;
@@ -31,7 +31,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
 }
 
-/// The example of docs/formats/record.md.
+/// Pins the example in `docs/formats/record.md`.
 #[test]
 fn the_layout_is_pinned() {
     let record = encode(ProducerId(0x0102_0304_0506_0708), &full());
@@ -72,7 +72,7 @@ fn every_field_comes_back_and_the_delivery_says_where() {
 fn without_a_routing_key_the_producer_is_the_key() {
     let parse = |message| Record::parse(encode(ProducerId(1), &message)).expect("our own");
     assert_eq!(parse(StreamMessage { routing_key: None, ..full() }).key(), "p");
-    // A key that was given counts, also when it is empty.
+    // An empty routing key still counts as set.
     assert_eq!(parse(StreamMessage { routing_key: Some(String::new()), ..full() }).key(), "");
     assert_eq!(parse(StreamMessage::default()).key(), "");
 }
@@ -121,15 +121,15 @@ fn damage_is_named() {
     ];
     let errors = broken.map(|bytes| Record::parse(bytes.into()).expect_err("damaged").to_string());
     expect![[r#"
-        a record of `0` bytes is shorter than its header of 9
-        record version `2` is not known; this broker reads 1, start a newer one
-        damaged record: a field that is longer than the rest at byte `48`
-        damaged record: it contains field `2`, which is written on delivery only
-        damaged record: it contains field `6`, which is written on delivery only
+        record of `0` bytes is shorter than the 9-byte header
+        unsupported record version `2`; this broker reads version 1, so upgrade it
+        damaged record: a truncated field at byte `48`
+        damaged record: it contains field `2`, which only the broker may set
+        damaged record: it contains field `6`, which only the broker may set
         damaged record: text that is not UTF-8 at byte `51`
         damaged record: text that is not UTF-8 at byte `53`
         damaged record: an attribute that is not text at byte `51`
-        damaged record: field `3` has the wire type of another"#]]
+        damaged record: field `3` has the wrong wire type"#]]
     .assert_eq(&errors.join("\n"));
 }
 
@@ -182,7 +182,7 @@ proptest! {
         prop_assert_eq!(StreamMessage { msg_id: None, ..back }, stripped);
     }
 
-    /// Whatever is let through, prost decodes; nothing panics on the way.
+    /// Any record that `parse` accepts can be decoded by prost, and nothing panics.
     #[test]
     fn any_bytes_are_refused_or_can_be_delivered(
         message in any_message(),

@@ -1,5 +1,5 @@
-//! What the broker says: deliveries are stored bytes behind an offset and an attempt, everything else is
-//! prost's.
+//! The frames that a broker sends on a native session. Deliveries are written from stored bytes;
+//! all other fields are encoded by prost.
 
 use crate::proto::stream as proto;
 use crate::protobuf::{self, Broken, Fields, Value};
@@ -9,7 +9,8 @@ use danube_core::Offset;
 use prost::Message as _;
 use std::ops::Range;
 
-// Field numbers of BrokerFrame, Deliveries and Delivered; the golden test of the contract pins them.
+// Field numbers of `BrokerFrame`, `Deliveries` and `Delivered`, pinned by the golden test of the
+// protobuf API.
 const DELIVERIES: u32 = 6;
 const QUEUE: u32 = 1;
 const EPOCH: u32 = 2;
@@ -19,41 +20,41 @@ const OFFSET: u32 = 1;
 const ATTEMPT: u32 = 2;
 const MESSAGE: u32 = 3;
 
-/// A `danube.stream.v1.BrokerFrame`.
+/// A `danube.stream.v1.BrokerFrame` whose messages stay encoded.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct BrokerFrame {
-    /// Messages, by queue.
+    /// The delivered messages, grouped by queue.
     pub deliveries: Vec<Deliveries>,
-    /// Everything else; its own `deliveries` are empty.
+    /// All other fields of the frame. Its own `deliveries` field is empty.
     pub rest: proto::BrokerFrame,
 }
 
-/// A `danube.stream.v1.Deliveries`.
+/// A `danube.stream.v1.Deliveries`: the messages that one frame delivers from one queue.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Deliveries {
-    /// The number of the queue in its session.
+    /// The id of the queue (one subscription on one partition) within the session.
     pub queue: u32,
-    /// Which life of the subscription they belong to.
+    /// The subscription epoch that these deliveries belong to. Acks and nacks must quote it.
     pub epoch: u32,
-    /// How long a consumer may hold one, in milliseconds.
+    /// Time that the consumer has to acknowledge each message before it is redelivered, in
+    /// milliseconds.
     pub lease_ms: u64,
-    /// The messages, in the order in which they are to be seen.
+    /// The messages in delivery order.
     pub messages: Vec<Delivered>,
 }
 
-/// One delivery.
+/// One delivered message with its offset and attempt number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivered {
-    /// Where the message is.
+    /// The message's offset in its partition.
     pub offset: Offset,
-    /// Which delivery of it this is; the first is 1.
+    /// The number of this delivery attempt, starting at 1.
     pub attempt: u32,
-    /// The stored message.
     pub record: Record,
 }
 
 impl Delivered {
-    /// Bytes that it takes in a frame.
+    /// Returns the encoded size of this delivery within a frame, in bytes.
     pub fn encoded_len(&self) -> usize {
         protobuf::delimited_len(MESSAGES, self.content_len())
     }
@@ -64,7 +65,8 @@ impl Delivered {
             + protobuf::delimited_len(MESSAGE, self.record.body().len())
     }
 
-    /// Writes the delivery as the field `number`, which is below 16: its tag takes one byte.
+    /// Writes the delivery as the field `number`, which must be below 16 so that its tag takes one
+    /// byte.
     pub(super) fn write(&self, number: u32, out: &mut impl BufMut) {
         protobuf::put_delimiter(out, number, self.content_len());
         protobuf::put_number(out, OFFSET, self.offset.0);
@@ -85,7 +87,9 @@ impl Delivered {
         }
         let record = Record::parse_body(bytes.slice(message)).map_err(|error| match error {
             RecordError::Broken { at, what } => Broken { at: start + at, what },
-            _ => Broken { at: start, what: "a message that is not what the contract says" },
+            _ => {
+                Broken { at: start, what: "a message that does not match the protobuf definition" }
+            }
         })?;
         Ok(Delivered { offset: Offset(offset), attempt, record })
     }
@@ -115,7 +119,8 @@ impl Deliveries {
                 (EPOCH, Value::Number(number)) => deliveries.epoch = narrow(number),
                 (LEASE_MS, Value::Number(number)) => deliveries.lease_ms = number,
                 (MESSAGES, Value::Delimited(range)) => {
-                    // Of a queue among many there is mostly one.
+                    // When a frame covers many queues, most have one message, so allocate for
+                    // exactly one at first.
                     deliveries.messages.reserve_exact(deliveries.messages.is_empty().into());
                     deliveries.messages.push(Delivered::decode(bytes, range)?);
                 }
@@ -126,13 +131,13 @@ impl Deliveries {
     }
 }
 
-/// A number that the contract has as one of 32 bits.
+/// Converts a varint to the `u32` of its field, saturating on overflow.
 fn narrow(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 impl BrokerFrame {
-    /// Whether it says nothing.
+    /// Checks whether the frame has no content.
     pub fn is_empty(&self) -> bool {
         self.deliveries.is_empty() && self.rest == proto::BrokerFrame::default()
     }
@@ -160,7 +165,7 @@ impl BrokerFrame {
                 }
                 _ => frame.rest.merge(&bytes[start..at]).map_err(|_| Broken {
                     at: start,
-                    what: "a field that is not what the contract says",
+                    what: "a field that does not match the protobuf definition",
                 })?,
             }
         }

@@ -1,22 +1,22 @@
-//! Bytes as a connection gives them: in pieces, of which each is shared and not copied.
-//!
-//! Law: what lies within one piece is taken without a copy.
+//! A buffer made of the chunks in which a connection delivers data. Reads that lie within one chunk
+//! do not copy.
 
 use crate::protobuf::{self, Broken, FRONT_LEN_MAX, Front};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 
-/// Pieces that follow one another; nearly always there is one, and then nothing is allocated.
+/// A queue of byte chunks that is read as one buffer. The common case of a single chunk does not
+/// allocate.
 #[derive(Debug, Default)]
 pub(super) struct Chunks {
-    /// Empty only where there is nothing behind it.
+    /// The first chunk. It is empty only if the whole buffer is empty.
     first: Bytes,
     behind: VecDeque<Bytes>,
     len: usize,
 }
 
 impl Chunks {
-    /// Adds a piece at the end.
+    /// Appends a chunk.
     pub fn push(&mut self, piece: Bytes) {
         self.len += piece.len();
         if self.first.is_empty() {
@@ -26,7 +26,7 @@ impl Chunks {
         }
     }
 
-    /// Copies what is at the front into `out`; returns how many bytes there were for it.
+    /// Copies the first bytes into `out` without consuming them, and returns how many were copied.
     pub fn copy_front(&self, out: &mut [u8]) -> usize {
         let mut filled = 0;
         for piece in std::iter::once(&self.first).chain(&self.behind) {
@@ -37,7 +37,8 @@ impl Chunks {
         filled
     }
 
-    /// The front of the field that begins here, with how many bytes it takes.
+    /// Parses the number and header of the next protobuf field without consuming them. Also returns
+    /// their encoded length.
     pub fn front(&self) -> Result<(u32, Front, usize), Broken> {
         if self.first.len() >= FRONT_LEN_MAX {
             return protobuf::front(&self.first[..FRONT_LEN_MAX]);
@@ -47,7 +48,8 @@ impl Chunks {
         protobuf::front(&bytes[..len])
     }
 
-    /// Takes the first `len` bytes, which have to be there, as pieces.
+    /// Removes and returns the first `len` bytes without copying. The buffer must hold at least
+    /// `len` bytes.
     pub fn split_to(&mut self, len: usize) -> Chunks {
         let mut taken = Chunks::default();
         while taken.len < len && !self.first.is_empty() {
@@ -56,7 +58,7 @@ impl Chunks {
         taken
     }
 
-    /// Takes up to `most` bytes that lie together.
+    /// Removes and returns up to `most` bytes from the first chunk.
     fn take(&mut self, most: usize) -> Bytes {
         let taken = self.first.split_to(most.min(self.first.len()));
         self.len -= taken.len();
@@ -85,7 +87,7 @@ impl Buf for Chunks {
     fn advance(&mut self, count: usize) {
         assert!(count <= self.len, "advanced beyond the end");
         if count < self.first.len() {
-            // Without a slice of its own, which would count as one more who shares the piece.
+            // Advance in place to avoid the reference count update of a new slice.
             self.len -= count;
             return self.first.advance(count);
         }
@@ -96,7 +98,7 @@ impl Buf for Chunks {
     }
 
     fn copy_to_bytes(&mut self, len: usize) -> Bytes {
-        assert!(len <= self.len, "more is taken than there is");
+        assert!(len <= self.len, "read beyond the end of the buffer");
         if len <= self.first.len() {
             return self.take(len);
         }

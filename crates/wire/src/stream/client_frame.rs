@@ -1,4 +1,5 @@
-//! What a client says: the messages of a batch stay one run of bytes, everything else is prost's.
+//! The frames that a client sends on a native session. The messages of a batch stay encoded in one
+//! buffer; all other fields are handled by prost.
 
 use super::Message;
 use super::chunks::Chunks;
@@ -8,33 +9,33 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use std::ops::Range;
 
-// Field numbers of ClientFrame and Batch; the golden test of the contract pins them.
+// Field numbers of `ClientFrame` and `Batch`, pinned by the golden test of the protobuf API.
 const BATCHES: u32 = 2;
 const PRODUCER: u32 = 1;
 const FIRST_SEQUENCE: u32 = 2;
 const MESSAGES: u32 = 3;
 
-/// A `danube.stream.v1.ClientFrame`.
+/// A `danube.stream.v1.ClientFrame` whose messages stay encoded.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ClientFrame {
-    /// Messages, by producer.
+    /// The published messages, grouped by producer.
     pub batches: Vec<Batch>,
-    /// Everything else; its own `batches` are empty.
+    /// All other fields of the frame. Its own `batches` field is empty.
     pub rest: proto::ClientFrame,
 }
 
-/// A `danube.stream.v1.Batch`.
+/// A `danube.stream.v1.Batch`: consecutive messages from one producer.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Batch {
-    /// The producer's number in its session.
+    /// The id of the producer within the session.
     pub producer: u32,
     /// Sequence number of the first message.
     pub first_sequence: u64,
-    /// The messages.
     pub messages: EncodedMessages,
 }
 
-/// The encoded messages of a batch, each behind its tag and length. A clone shares the bytes.
+/// The encoded messages of a batch, each preceded by its protobuf tag and length. Cloning shares
+/// the bytes.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct EncodedMessages {
     bytes: Bytes,
@@ -42,8 +43,7 @@ pub struct EncodedMessages {
 }
 
 impl EncodedMessages {
-    /// Adds `message` to messages under construction; they become a batch with
-    /// [`EncodedMessages::new`].
+    /// Appends `message` to the buffer `out`. Pass the finished buffer to [`EncodedMessages::new`].
     pub fn put(out: &mut BytesMut, message: &Message<'_>) {
         let len = message.encoded_len();
         out.reserve(protobuf::delimited_len(MESSAGES, len));
@@ -51,22 +51,22 @@ impl EncodedMessages {
         message.write(out);
     }
 
-    /// `count` messages, each written by [`EncodedMessages::put`].
+    /// Wraps a buffer of `count` messages that were written with [`EncodedMessages::put`].
     pub fn new(bytes: Bytes, count: u32) -> EncodedMessages {
         EncodedMessages { bytes, count }
     }
 
-    /// How many messages there are.
+    /// Returns the number of messages.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Their bytes, with tags and lengths.
+    /// Returns the encoded messages, including their tags and lengths.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// Where each encoded message lies in [`bytes`](Self::bytes).
+    /// Iterates over the byte range of each message in [`bytes`](Self::bytes).
     pub fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
         Fields::within(&self.bytes, 0..self.bytes.len()).filter_map(|field| match field {
             Ok((MESSAGES, Value::Delimited(range))) => Some(range),
@@ -82,11 +82,11 @@ impl Batch {
             + self.messages.bytes.len()
     }
 
-    /// `bytes` holds the batch alone. The messages are counted and otherwise left as they are.
+    /// Decodes a batch from exactly its bytes. The messages are counted but not decoded.
     fn decode(mut bytes: Chunks) -> Result<Batch, Broken> {
         let mut batch = Batch::default();
-        // The two numbers nearly always come first; so the messages, which a connection often gives
-        // as one piece, are shared with it.
+        // The producer id and sequence number almost always come first. Consuming them separately
+        // lets the messages, which often arrive as one chunk, be shared without a copy.
         while let Ok((number @ (PRODUCER | FIRST_SEQUENCE), Front::Number(value), len)) =
             bytes.front()
         {
@@ -102,7 +102,7 @@ impl Batch {
         match number {
             PRODUCER => {
                 self.producer = u32::try_from(value)
-                    .map_err(|_| Broken { at, what: "a producer above 32 bits" })?;
+                    .map_err(|_| Broken { at, what: "a producer id that exceeds 32 bits" })?;
             }
             _ => self.first_sequence = value,
         }
@@ -130,7 +130,7 @@ impl Batch {
                     self.messages.count += 1;
                 }
                 (PRODUCER..=MESSAGES, _) => {
-                    return Err(Broken { at: start, what: "a field of another wire type" });
+                    return Err(Broken { at: start, what: "a field with the wrong wire type" });
                 }
                 _ => {}
             }
@@ -146,25 +146,26 @@ impl Batch {
 }
 
 impl ClientFrame {
-    /// Whether it says nothing.
+    /// Checks whether the frame has no content.
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty() && self.rest == proto::ClientFrame::default()
     }
 
-    /// Bytes that [`write`](Self::write) writes.
+    /// Returns the number of bytes that [`write`](Self::write) writes.
     pub fn encoded_len(&self) -> usize {
         let batches = self.batches.iter();
         let batches = batches.map(|batch| protobuf::delimited_len(BATCHES, batch.content_len()));
         self.rest.encoded_len() + batches.sum::<usize>()
     }
 
-    /// Writes the frame.
+    /// Writes the protobuf encoding of the frame, without the gRPC prefix.
     pub fn write(&self, out: &mut impl BufMut) {
         self.write_around(out, |out, messages| out.put_slice(messages));
     }
 
-    /// As [`write`](Self::write), but messages of a batch from `share_min` bytes on are given to
-    /// `share` when it is their turn, behind what is in `out` by then.
+    /// Writes the frame like [`write`](Self::write), but avoids copying large batches. For messages
+    /// of at least `share_min` bytes it calls `share`, which must send them after the current
+    /// contents of `out`.
     pub(super) fn write_shared(
         &self,
         out: &mut BytesMut,
@@ -187,7 +188,7 @@ impl ClientFrame {
         }
     }
 
-    /// `bytes` holds the frame alone.
+    /// Decodes a frame from exactly its bytes, without the gRPC prefix.
     pub(super) fn decode(mut bytes: Chunks) -> Result<ClientFrame, Broken> {
         let mut frame = ClientFrame::default();
         let total = bytes.remaining();
@@ -200,14 +201,15 @@ impl ClientFrame {
                 Front::Delimited(len) | Front::Fixed(len) => usize::try_from(len).ok(),
             };
             let Some(len) = len.filter(|len| *len <= bytes.remaining() - front_len) else {
-                return Err(Broken { at, what: "a field that is longer than the rest" });
+                return Err(Broken { at, what: "a truncated field" });
             };
             if number == BATCHES && matches!(front, Front::Delimited(_)) {
                 bytes.advance(front_len);
                 frame.batches.push(Batch::decode(bytes.split_to(len)).map_err(within)?);
                 continue;
             }
-            let broken = |_| Broken { at, what: "a message that is not what the contract says" };
+            let broken =
+                |_| Broken { at, what: "a message that does not match the protobuf definition" };
             match bytes.chunk().get(..front_len + len) {
                 Some(field) => frame.rest.merge(field).map(|()| bytes.advance(front_len + len)),
                 None => frame.rest.merge(&*bytes.copy_to_bytes(front_len + len)),

@@ -1,7 +1,5 @@
-//! How the broker's frames are coded: thin, since they encode themselves.
-//!
-//! Law: a frame that cannot be decoded ends its session with a status that says what is wrong and where; it
-//! never panics.
+//! The tonic codec for broker frames. A frame that cannot be decoded ends the session with a status
+//! that gives the problem and its position.
 
 use super::BrokerFrame;
 use crate::protobuf::Broken;
@@ -9,16 +7,18 @@ use bytes::Buf;
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Bytes that a session's buffer begins with. Small, since there may be many idle ones.
+/// Initial size of a session's buffer, in bytes. It is small because there can be many idle
+/// sessions.
 pub(super) const BUFFER_LEN: usize = 8 * 1024;
-/// Encoded bytes after which they are handed to the connection, though more is ready.
+/// Number of encoded bytes after which the buffer is flushed to the connection, even if more frames
+/// are ready.
 pub(super) const YIELD_LEN: usize = 128 * 1024;
 
 pub(super) fn damaged(what: &str, broken: Broken) -> Status {
     Status::invalid_argument(format!("damaged {what}: {} at byte `{}`", broken.what, broken.at))
 }
 
-/// Writes frames at a broker, and reads them at a client.
+/// Encodes broker frames on the server and decodes them on the client.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct FrameCoder;
 

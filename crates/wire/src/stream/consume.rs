@@ -10,16 +10,16 @@ use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 /// The number of the field `ConsumeResponse.deliveries`.
 const DELIVERIES: u32 = 2;
 
-/// A `danube.stream.v1.ConsumeResponse`.
+/// A `danube.stream.v1.ConsumeResponse` whose messages stay encoded.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ConsumeResponse {
     /// The stored messages, in delivery order.
     pub deliveries: Vec<Delivered>,
-    /// All other fields; its own `deliveries` are empty.
+    /// All other fields of the response. Its own `deliveries` field is empty.
     pub rest: proto::ConsumeResponse,
 }
 
-/// Reads requests and writes responses.
+/// Decodes the requests and encodes the responses of a `Consume` stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConsumeCoder;
 

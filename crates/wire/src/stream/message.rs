@@ -1,4 +1,4 @@
-//! A message as a client writes and reads it, borrowed and without a map.
+//! Encodes a message for the native protocol from borrowed data, without building an attribute map.
 
 use crate::protobuf;
 use crate::record::{
@@ -8,23 +8,22 @@ use crate::record::{
 use bytes::BufMut;
 use danube_core::WallMs;
 
-/// A message to be published: what of `danube.stream.v1.Message` a client fills in.
+/// A message to publish: the fields of `danube.stream.v1.Message` that a client sets.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Message<'a> {
-    /// The payload.
     pub payload: &'a [u8],
-    /// When it is published.
+    /// The publish time according to the producer's clock.
     pub publish_time: WallMs,
-    /// Names and values; of two of one name the last counts.
+    /// Attribute names and values. If a name occurs twice, the last value wins.
     pub attributes: &'a [(String, String)],
-    /// The schema of the payload: id and version.
+    /// The id and version of the payload's schema.
     pub schema: Option<(u64, u32)>,
-    /// The key that keeps messages in order.
+    /// The routing key. Messages with the same key are kept in order.
     pub routing_key: Option<&'a str>,
 }
 
 impl Message<'_> {
-    /// Bytes that the message takes, without tag and length.
+    /// Returns the encoded size of the message in bytes, excluding its tag and length.
     pub fn encoded_len(&self) -> usize {
         let attributes = self.attributes.iter().map(|(key, value)| entry_len(key, value));
         let attributes: usize =

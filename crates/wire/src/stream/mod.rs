@@ -1,14 +1,12 @@
-//! The native session with messages left encoded.
+//! The native protocol, implemented so that messages stay encoded from producer to consumer.
 //!
-//! A batch crosses the broker without a message being decoded: a producer encodes its messages
-//! once ([`Message`]), the broker walks them for what could hurt others and puts them into the log
-//! as they are ([`record::native`](crate::record::native)), and a consumer gets the stored bytes
-//! behind a few bytes of its own ([`Delivered`]). The types here stand for those that prost
-//! generates from `stream.proto` ([`proto::stream`](crate::proto::stream)); tests hold the two
-//! against each other. What is left to others: windows, sequences, who receives what.
+//! A producer encodes each [`Message`] once. The broker validates it and stores it unchanged
+//! ([`record::native`](crate::record::native)), and a consumer receives the stored bytes with a
+//! small prefix ([`Delivered`]). These types replace the ones that prost generates from
+//! `stream.proto` ([`proto::stream`](crate::proto::stream)).
 //!
-//! Law: on the wire nobody can tell these types from the generated ones, and hostile bytes are
-//! refused with what is wrong and where.
+//! Invariant: these types are wire-compatible with the generated ones, which the tests verify.
+//! Malformed input is rejected with the problem and its position.
 
 mod broker_frame;
 mod chunks;

@@ -1,11 +1,9 @@
-//! Both ends of a session: gRPC with the client's frames read from the body piece by piece and written to it
-//! so. What messages there are is neither gathered on the way in nor copied on the way out.
+//! The gRPC transport of a native session, for both client and server. Client frames are read from
+//! and written to the HTTP/2 body in chunks, so that message data is not copied.
 //!
-//! gRPC's framing is five bytes before each message: a flag for compression and the length, high
-//! byte first (source: "gRPC over HTTP2", the protocol's specification).
-//!
-//! Law: on the wire this is an ordinary gRPC stream; no length in it makes this hold more than the
-//! largest frame.
+//! On the wire this is an ordinary gRPC stream. Each frame has a five-byte prefix: a compression
+//! flag and a big-endian length (see the specification "gRPC over HTTP2"). A length above the frame
+//! limit is rejected before the frame is buffered.
 
 use super::chunks::Chunks;
 use super::codec::{FrameCoder, damaged};
@@ -29,17 +27,17 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::server::NamedService;
 use tonic::{Code, Request, Response, Status};
 
-/// Bytes of gRPC's framing.
+/// Length of the gRPC message prefix, in bytes.
 const PREFIX_LEN: usize = 5;
-/// Messages from this size on are pieces of their own, in bytes: below it a copy costs less than a
-/// frame more.
+/// Minimum size in bytes at which a batch is sent as its own chunk instead of being copied. Below
+/// it, a copy is cheaper than an extra HTTP/2 frame.
 const SHARE_MIN: usize = 4 << 10;
 const SERVICE: &str = "danube.stream.v1.Stream";
 const PATH: &str = "/danube.stream.v1.Stream/Session";
 const PUBLISH_PATH: &str = "/danube.stream.v1.Stream/Publish";
 const CONSUME_PATH: &str = "/danube.stream.v1.Stream/Consume";
 
-/// What the client of one session says.
+/// The stream of frames that the broker receives from the client of one session.
 #[derive(Debug)]
 pub struct ClientFrames {
     body: Body,
@@ -52,10 +50,10 @@ impl ClientFrames {
         ClientFrames { body, chunks: Chunks::default(), len_max }
     }
 
-    /// The next frame; `None` when the client has ended the session.
+    /// Returns the next frame, or `None` when the client has ended the session.
     ///
     /// # Errors
-    /// What is wrong with the stream, or why it broke.
+    /// The frame is malformed, compressed or too large, or the connection failed.
     pub async fn next(&mut self) -> Result<Option<ClientFrame>, Status> {
         loop {
             if let Some(frame) = self.framed()? {
@@ -64,10 +62,10 @@ impl ClientFrames {
             }
             match poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
                 Some(Ok(frame)) => {
-                    // Trailers say nothing in this direction.
+                    // Ignore trailers, which requests do not use.
                     frame.into_data().into_iter().for_each(|data| self.chunks.push(data));
                 }
-                // A client that goes away.
+                // The client disconnected.
                 Some(Err(status)) if status.code() == Code::Cancelled => return Ok(None),
                 Some(Err(status)) => return Err(status),
                 None if self.chunks.has_remaining() => {
@@ -78,7 +76,7 @@ impl ClientFrames {
         }
     }
 
-    /// The first frame, if all of it is there.
+    /// Removes and returns the next frame if it has been received completely.
     fn framed(&mut self) -> Result<Option<Chunks>, Status> {
         let mut prefix = [0; PREFIX_LEN];
         if self.chunks.copy_front(&mut prefix) < PREFIX_LEN {
@@ -86,13 +84,16 @@ impl ClientFrames {
         }
         let [flag, len @ ..] = prefix;
         if flag != 0 {
-            return Err(Status::unimplemented("a compressed frame; send it as it is"));
+            return Err(Status::unimplemented(
+                "compressed frames are not supported; disable compression for this stream",
+            ));
         }
         let len = u32::from_be_bytes(len) as usize;
         if len > self.len_max {
             let max = self.len_max;
             return Err(Status::out_of_range(format!(
-                "a frame of `{len}` bytes; {max} is the most, send several"
+                "frame of `{len}` bytes exceeds the limit of {max}; split it into several \
+                 frames"
             )));
         }
         if self.chunks.remaining() < PREFIX_LEN + len {
@@ -103,22 +104,22 @@ impl ClientFrames {
     }
 }
 
-/// Who serves sessions.
+/// The broker-side handler of the service `danube.stream.v1.Stream`.
 pub trait Serve: Clone + Send + Sync + 'static {
-    /// What the broker says.
+    /// The stream of frames that the broker sends on a session.
     type Frames: Stream<Item = Result<BrokerFrame, Status>> + Send + 'static;
 
-    /// Begins the session that `request` asks for.
+    /// Starts a `Session` stream.
     ///
     /// # Errors
-    /// Why not.
+    /// The status with which the call is rejected.
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status>;
 
-    /// Starts a `Publish` stream. Its requests and responses are encoded as frames that have producer
-    /// fields only.
+    /// Starts a `Publish` stream. Its requests and responses are encoded as frames that have only
+    /// the producer fields.
     ///
     /// # Errors
-    /// Why the call is refused.
+    /// The status with which the call is rejected.
     fn publish(&self, _: &Parts, _: ClientFrames) -> Result<BoxStream<BrokerFrame>, Status> {
         Err(Status::unimplemented("this server has no `Publish`; use `Session`"))
     }
@@ -126,7 +127,7 @@ pub trait Serve: Clone + Send + Sync + 'static {
     /// Starts a `Consume` stream.
     ///
     /// # Errors
-    /// Why the call is refused.
+    /// The status with which the call is rejected.
     fn consume(
         &self,
         _: &Parts,
@@ -136,7 +137,7 @@ pub trait Serve: Clone + Send + Sync + 'static {
     }
 }
 
-/// The service `danube.stream.v1.Stream`.
+/// The gRPC server of the service `danube.stream.v1.Stream`.
 #[derive(Debug, Clone)]
 pub struct SessionServer<S> {
     serve: S,
@@ -144,7 +145,7 @@ pub struct SessionServer<S> {
 }
 
 impl<S: Serve> SessionServer<S> {
-    /// A service that takes no larger frame than `len_max` bytes.
+    /// Creates a server that rejects frames larger than `len_max` bytes.
     pub fn new(serve: S, len_max: usize) -> SessionServer<S> {
         SessionServer { serve, len_max }
     }
@@ -175,13 +176,15 @@ impl<S: Serve> Service<http::Request<Body>> for SessionServer<S> {
                 let requests = Streaming::new_request(ConsumeCoder, body, None, Some(len_max));
                 respond(ConsumeCoder, serve.consume(&head, requests))
             }
-            _ => Status::unimplemented("the service has `Session`, `Publish` and `Consume`")
-                .into_http(),
+            _ => Status::unimplemented(
+                "unknown method; this service has `Session`, `Publish` and `Consume`",
+            )
+            .into_http(),
         }))
     }
 }
 
-/// Turns a stream of responses, or the refusal of the call, into the HTTP response.
+/// Converts a stream of responses, or an error status, into the HTTP response.
 fn respond<E, S>(encoder: E, responses: Result<S, Status>) -> http::Response<Body>
 where
     E: Encoder<Error = Status> + Send + 'static,
@@ -198,10 +201,10 @@ where
     response
 }
 
-/// Opens a session over `channel`.
+/// Opens a native session on `channel` and returns the stream of broker frames.
 ///
 /// # Errors
-/// That the broker cannot be reached, or refuses the session.
+/// The broker is unreachable or rejects the session.
 pub async fn open<T, S>(
     channel: &mut T,
     request: Request<S>,
@@ -238,10 +241,10 @@ where
     }))
 }
 
-/// Frames as the body of a stream.
+/// An HTTP request body that encodes a stream of client frames.
 struct FrameBody<S> {
     frames: Pin<Box<S>>,
-    /// Of the frame that is being sent.
+    /// The unsent chunks of the current frame.
     pieces: VecDeque<Bytes>,
 }
 
@@ -265,10 +268,10 @@ impl<S: Stream<Item = ClientFrame>> http_body::Body for FrameBody<S> {
     }
 }
 
-/// A frame as it goes over the wire, in one piece.
+/// Encodes a frame with its gRPC prefix into one contiguous buffer.
 ///
 /// # Errors
-/// It has over 4 GiB.
+/// The frame exceeds 4 GiB.
 pub fn encode(frame: &ClientFrame) -> Result<Bytes, Status> {
     let pieces = pieces(frame)?;
     Ok(match <[Bytes; 1]>::try_from(pieces) {
@@ -277,10 +280,12 @@ pub fn encode(frame: &ClientFrame) -> Result<Bytes, Status> {
     })
 }
 
-/// A frame with gRPC's framing, the messages of large batches as they are.
+/// Encodes a frame with its gRPC prefix as a list of chunks. Large batches are shared instead of
+/// copied.
 fn pieces(frame: &ClientFrame) -> Result<Vec<Bytes>, Status> {
     let len = frame.encoded_len();
-    let prefix = u32::try_from(len).map_err(|_| Status::out_of_range("a frame of over 4 GiB"))?;
+    let prefix = u32::try_from(len)
+        .map_err(|_| Status::out_of_range("frame exceeds the gRPC limit of 4 GiB"))?;
     let lens = frame.batches.iter().map(|batch| batch.messages.bytes().len());
     let shared: usize = lens.filter(|len| *len >= SHARE_MIN).sum();
     let mut head = BytesMut::with_capacity(PREFIX_LEN + len - shared);

@@ -1,4 +1,5 @@
-//! The raw types of the native streams against the generated ones, and against hostile bytes.
+//! Tests of the hand-written native protocol types against the generated ones and against malformed
+//! input.
 
 use super::*;
 use crate::proto::stream as proto;
@@ -57,7 +58,7 @@ fn wrapping() -> native::Wrapping {
     native::Wrapping::new(ProducerId(7), &ProducerName::parse("p").expect("well formed"))
 }
 
-/// What the log gets of a message, or why it does not get it.
+/// Validates an encoded message and returns the record that would be stored, or the error.
 fn record(message: &[u8]) -> Result<Record, String> {
     let bytes = Bytes::copy_from_slice(message);
     let range = 0..bytes.len();
@@ -168,7 +169,7 @@ proptest! {
             }
         }
         let _ = BrokerFrame::decode(bytes.clone());
-        // What is stored can be read, or `record` panics.
+        // `record` panics if it accepts a message that cannot be parsed afterwards.
         let _ = record(&bytes);
     }
 }
@@ -198,12 +199,12 @@ fn a_field_of_the_broker_or_of_another_type_is_refused() {
         refusals.push(record(bytes).expect_err("refused"));
     }
     expect![[r#"
-        damaged record: it contains field `5`, which is written on delivery only
-        damaged record: it contains field `1`, which is written on delivery only
-        damaged record: it contains field `2`, which is written on delivery only
-        damaged record: it contains field `6`, which is written on delivery only
-        damaged record: field `3` has the wire type of another
-        damaged record: field `4` has the wire type of another
+        damaged record: it contains field `5`, which only the broker may set
+        damaged record: it contains field `1`, which only the broker may set
+        damaged record: it contains field `2`, which only the broker may set
+        damaged record: it contains field `6`, which only the broker may set
+        damaged record: field `3` has the wrong wire type
+        damaged record: field `4` has the wrong wire type
         damaged record: text that is not UTF-8 at byte `2`"#]]
     .assert_eq(&refusals.join("\n"));
 }

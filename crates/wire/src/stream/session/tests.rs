@@ -1,4 +1,4 @@
-//! Frames from pieces of a body, as a connection may give them, and as pieces of one.
+//! Tests of reading frames from arbitrarily chunked bodies, and of writing frames as chunks.
 
 use super::*;
 use crate::proto::stream as proto;
@@ -6,7 +6,7 @@ use crate::stream::{Batch, EncodedMessages, Message};
 use danube_core::WallMs;
 use proptest::prelude::*;
 
-/// A body of these pieces.
+/// An HTTP body that yields the given chunks.
 struct Pieces(VecDeque<Bytes>);
 
 impl http_body::Body for Pieces {
@@ -53,7 +53,7 @@ fn frame(batches: &[(u32, u64, usize)]) -> ClientFrame {
     ClientFrame { batches: batches.collect(), rest }
 }
 
-/// As any gRPC client would send it.
+/// Encodes a frame as an ordinary gRPC client would.
 fn framed(frame: &ClientFrame) -> Vec<u8> {
     let mut bytes = vec![0];
     bytes.extend(u32::try_from(frame.encoded_len()).expect("small").to_be_bytes());
@@ -64,7 +64,7 @@ fn framed(frame: &ClientFrame) -> Vec<u8> {
 proptest! {
     #[test]
     fn frames_are_the_same_however_their_bytes_are_cut(
-        // A number can look like the tag of a message.
+        // The range includes ids whose encoding looks like the tag of a message field.
         batches in prop::collection::vec((0_u32..40, 1_u64..300, 0_usize..3000), 0..4),
         cuts in prop::collection::vec(0_usize..12_000, 0..8),
     ) {
@@ -101,10 +101,10 @@ async fn a_broken_stream_is_refused_with_what_is_wrong() {
     let damaged = [&[0, 0, 0, 0, 2, 0x12][..], &[9]].concat();
     for (bytes, code, says) in [
         (compressed, Code::Unimplemented, "compressed"),
-        (large, Code::OutOfRange, "`2097152` bytes; 1048576 is the most"),
+        (large, Code::OutOfRange, "`2097152` bytes exceeds the limit of 1048576"),
         (torn, Code::Internal, "ends within a frame"),
         (vec![0, 0], Code::Internal, "ends within a frame"),
-        (damaged, Code::InvalidArgument, "damaged ClientFrame: a field that is longer"),
+        (damaged, Code::InvalidArgument, "damaged ClientFrame: a truncated field"),
     ] {
         let status = read([Bytes::from(bytes)]).await.expect_err(says);
         assert_eq!(status.code(), code, "{status}");
