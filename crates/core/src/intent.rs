@@ -39,7 +39,7 @@ impl Delivery {
             "nonreliable" => Ok(Delivery::NonReliable),
             "reliable" => Ok(Delivery::Reliable),
             _ => Err(Fault::invalid(format!(
-                "unknown delivery `{}`; expected NonReliable or Reliable",
+                "unknown delivery `{}`; known are NonReliable and Reliable",
                 text.escape_debug()
             ))),
         }
@@ -96,7 +96,7 @@ impl WalSyncMode {
             "os_cache_flush" => Ok(WalSyncMode::OsCacheFlush),
             "fsync_batch" => Ok(WalSyncMode::FsyncBatch),
             _ => Err(Fault::invalid(format!(
-                "unknown WAL sync mode `{}`; expected one of async, os_cache_flush, fsync_batch",
+                "unknown WAL sync mode `{}`; known are async, os_cache_flush, fsync_batch",
                 text.escape_debug()
             ))),
         }
@@ -150,7 +150,7 @@ impl Persistence {
         let wanted = text.to_ascii_lowercase().replace('-', "_");
         Persistence::CHOSEN.into_iter().find(|level| level.as_str() == wanted).ok_or_else(|| {
             Fault::invalid(format!(
-                "unknown persistence `{}`; expected one of wal, wal_shipped, wal_buffered, tier",
+                "unknown persistence `{}`; known are wal, wal_shipped, wal_buffered, tier",
                 text.escape_debug()
             ))
         })
@@ -166,7 +166,7 @@ impl Persistence {
             "local" => Ok(Persistence::Wal),
             "cloud_tiered" => Ok(Persistence::WalShipped),
             other => Err(Fault::invalid(format!(
-                "unknown storage mode `{}`; expected local or cloud_tiered",
+                "unknown storage mode `{}`; known are local, cloud_tiered",
                 other.escape_debug()
             ))),
         }
@@ -244,7 +244,7 @@ impl Intent {
                     .map(|(_, name, aliases)| format!("{name} ({})", aliases.join(", ")))
                     .collect();
                 Fault::invalid(format!(
-                    "unknown intent `{}`; expected one of {}",
+                    "unknown intent `{}`; known are {}",
                     text.escape_debug(),
                     names.join("; ")
                 ))

@@ -67,7 +67,7 @@ impl SubscriptionType {
             "failover" => Ok(SubscriptionType::Failover),
             "keyshared" => Ok(SubscriptionType::KeyShared),
             _ => Err(Fault::invalid(format!(
-                "unknown subscription type `{}`; expected one of exclusive, shared, \
+                "unknown subscription type `{}`; known are exclusive, shared, \
                  failover, key_shared",
                 text.escape_debug()
             ))),

@@ -183,9 +183,7 @@ impl QueuePolicy {
             }
             _ => {
                 let known = QUEUE_SETTINGS.map(|(name, ..)| name).join(", ");
-                return Err(Fault::invalid(format!(
-                    "there is no such setting; expected one of {known}"
-                )));
+                return Err(Fault::invalid(format!("there is no such setting; known are {known}")));
             }
         }
         Ok(())
