@@ -5,8 +5,11 @@
 //!
 //! Law: what may have been done is not asked for twice.
 
+mod members;
+
+pub use members::Member;
+
 use crate::file::{File, Identity};
-use crate::members::Member;
 use crate::peers::{Answer, Ask, Letter, Part, Peers, Refusal, Unsent, Who, Written, pack, unpack};
 use crate::published::Published;
 use crate::types::{Batch, EngineMetrics, Raft};

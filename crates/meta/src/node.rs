@@ -10,10 +10,10 @@ use crate::cluster::{Cluster, Heard, Post, fault};
 use crate::error::MetaError;
 use crate::file::{File, Identity};
 use crate::forming::{Next, next};
-use crate::handle::{ClusterOptions, MetaOptions, PROPOSALS_MAX, Waiting};
 use crate::log::Log;
 use crate::machine::Machine;
 use crate::network::Network;
+use crate::options::{ClusterOptions, MetaOptions, Waiting};
 use crate::peers::{Ask, Enrol, Pending, Who};
 use crate::published::Published;
 use crate::recovery::recover;
@@ -28,6 +28,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+/// Proposals that may wait for the consensus thread, and go into one log entry.
+pub(crate) const PROPOSALS_MAX: usize = 1024;
 /// Log entries that stay after a snapshot, for a peer that is a little behind: alone, and in a cluster.
 const ENTRIES_KEPT: u64 = 100;
 const ENTRIES_KEPT_CLUSTER: u64 = 10_000;

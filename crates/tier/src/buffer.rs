@@ -9,7 +9,7 @@
 //! Law: what is called safe is with the server and as many of its replicas as was asked for, or in the store.
 
 use crate::objects::random;
-use crate::ship::{Beside, Shipped};
+use crate::progress::{Beside, Shipped};
 use bytes::Bytes;
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
 use danube_store::{Cut, Cutter, Rebuild, RebuildError, TendError};
