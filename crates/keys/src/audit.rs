@@ -1,50 +1,48 @@
-//! The lines of the audit log, each sealed with the hash of the one before.
+//! Hash chain of the audit log: each line contains the SHA-256 of the previous line.
 //!
-//! A [`Chain`] makes lines and checks them. Who writes them where is the broker's, who reads them anybody's.
-//!
-//! Law: a line that was changed, left out or put in between breaks the chain at its place. Lines that are
-//! missing at the end do not show; whoever wants to notice that keeps the last seal elsewhere.
+//! A modified, removed or inserted line breaks the chain at that point. Truncation at the end is
+//! not detected unless the last hash is also stored elsewhere.
 
 use danube_core::ids::{NodeId, WallMs};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
 
-/// What happened.
+/// One audited API call. The field names are the JSON keys of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
-    /// When it was answered.
+    /// When the broker responded to the call.
     pub at: WallMs,
-    /// Which broker was asked.
+    /// The broker that handled the call.
     pub node: NodeId,
-    /// Who asked; nobody knows it of a call without a good token.
+    /// The authenticated principal, or `None` if the call had no valid token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub who: Option<String>,
-    /// The address that the call came from.
+    /// The caller's network address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The call, as the wire names it.
+    /// The RPC method name, such as `/danube_admin.TopicAdmin/DeleteTopic`.
     pub call: String,
-    /// What it was about.
+    /// The resource that the call acted on, such as a topic.
     pub on: String,
-    /// `ok`, or the kind of refusal.
+    /// `ok`, or the kind of error, such as `permission_denied`.
     pub outcome: String,
-    /// Why it was refused.
+    /// The error message, if the call failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// Denials since the line before that have no line: there were too many.
+    /// Number of denied calls since the previous line that were not logged because there were too
+    /// many.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub missed: u64,
 }
 
-/// One line of the log.
+/// One line of the audit log: an entry and its position in the hash chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditLine {
-    /// Counted from 1.
+    /// Sequence number of the line in the audit log, starting at 1.
     pub number: u64,
-    /// The hash of the line before, in hex; that of nothing for the first one.
+    /// Hex SHA-256 of the previous line, or of the empty string for the first line.
     pub before: String,
-    /// What happened.
     #[serde(flatten)]
     pub entry: AuditEntry,
 }
@@ -53,29 +51,26 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// Why a line cannot follow the one before.
+/// Why a line of the audit log fails verification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// It is no line.
-    #[error("it is no line of an audit log: {0}")]
+    #[error("not a valid audit log line: {0}")]
     Unreadable(String),
-    /// Lines are missing, or were put in.
-    #[error("it has number {found} and follows number {last}")]
-    Number {
-        /// That of the line before.
-        last: u64,
-        /// Its own.
-        found: u64,
-    },
-    /// The line before is not the one that was there.
-    #[error("it was written after another line {last} than the one that is there")]
+    /// The sequence numbers are not consecutive, so audit log lines were removed or inserted.
+    #[error("audit record {found} follows record {last}; records were removed or inserted")]
+    Number { last: u64, found: u64 },
+    /// The previous line does not have the hash that this line recorded.
+    #[error(
+        "audit record {last} does not match the hash stored in the next record; one of them was \
+         modified"
+    )]
     Seal {
-        /// The number of the line before.
+        /// Sequence number of the previous audit log line.
         last: u64,
     },
 }
 
-/// Where a log of lines ends.
+/// The head of an audit log's hash chain: the number and hash of its last line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chain {
     last: u64,
@@ -83,39 +78,41 @@ pub struct Chain {
 }
 
 impl Default for Chain {
-    /// That of a log without lines.
+    /// Returns the chain of an empty audit log.
     fn default() -> Chain {
         Chain { last: 0, seal: seal(b"") }
     }
 }
 
 impl Chain {
-    /// The chain that ends with `line`.
+    /// Resumes the hash chain after `line`, the last line of an existing audit log.
     ///
     /// # Errors
-    /// [`ChainError::Unreadable`].
+    /// [`AuditChainError::Unreadable`] if the line cannot be parsed.
     pub fn after(line: &[u8]) -> Result<Chain, ChainError> {
         let read = serde_json::from_slice::<AuditLine>(line);
         let read = read.map_err(|error| ChainError::Unreadable(error.to_string()))?;
         Ok(Chain { last: read.number, seal: seal(line) })
     }
 
-    /// Adds a line, and gives it as it is to be written.
+    /// Appends an entry to the hash chain and returns the encoded line to write.
     pub fn add(&mut self, entry: AuditEntry) -> Vec<u8> {
         let line = AuditLine { number: self.last + 1, before: self.seal.clone(), entry };
-        let line = serde_json::to_vec(&line).expect("plain data with text keys is JSON");
+        let line = serde_json::to_vec(&line).expect("an audit line serializes to JSON");
         *self = Chain { last: self.last + 1, seal: seal(&line) };
         line
     }
 
-    /// Takes the next line of a log, if it is the one that was written after the last.
+    /// Verifies that `line` is the next line of the audit log, advances the chain, and returns the
+    /// parsed line.
     ///
     /// # Errors
-    /// [`ChainError`]; the chain then goes on from that line.
+    /// On a number or hash mismatch the chain still advances, so verification can continue. An
+    /// unreadable line leaves it unchanged.
     pub fn follow(&mut self, line: &[u8]) -> Result<AuditLine, ChainError> {
         let next = Chain::after(line)?;
         let before = std::mem::replace(self, next);
-        let read: AuditLine = serde_json::from_slice(line).expect("it was read before");
+        let read: AuditLine = serde_json::from_slice(line).expect("the line was parsed above");
         match (read.number == before.last + 1, read.before == before.seal) {
             (false, _) => Err(ChainError::Number { last: before.last, found: read.number }),
             (true, false) => Err(ChainError::Seal { last: before.last }),
@@ -123,7 +120,7 @@ impl Chain {
         }
     }
 
-    /// The number of the last line, and its hash in hex.
+    /// Returns the sequence number and hex hash of the last audit log line.
     pub fn end(&self) -> (u64, &str) {
         (self.last, &self.seal)
     }
@@ -132,7 +129,7 @@ impl Chain {
 fn seal(line: &[u8]) -> String {
     let mut hex = String::with_capacity(64);
     for byte in digest(&SHA256, line).as_ref() {
-        write!(hex, "{byte:02x}").expect("text takes text");
+        write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
     }
     hex
 }

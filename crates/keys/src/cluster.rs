@@ -1,10 +1,9 @@
-//! The one secret that the brokers of a cluster share, and what follows from it.
+//! The secret shared by a cluster's brokers, and the keys derived from it.
 //!
-//! The key of the certificate authority and the secret of tokens are derived (HKDF-SHA256, RFC 5869), so
-//! every broker that knows the secret has the same of both before it has spoken to anybody, and no file
-//! travels.
+//! The CA key and the token secret are derived with HKDF-SHA256 (RFC 5869), so every broker
+//! computes the same keys without exchanging any.
 //!
-//! Law: the same secret gives the same keys in every version; a test has them written down.
+//! Invariant: the same secret yields the same keys in every version. A test pins them.
 
 use crate::certificate::Authority;
 use base64::Engine as _;
@@ -16,20 +15,21 @@ use ring::rand::{SecureRandom, SystemRandom};
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// Shortest secret, in characters: 32 of base64 are 192 bits.
+/// Minimum length of a cluster secret in characters. 32 base64 characters hold 192 bits.
 pub const CLUSTER_SECRET_LEN_MIN: usize = 32;
-/// Bytes of everything that is derived.
+/// Length in bytes of each derived key and of a generated secret.
 const DERIVED_LEN: usize = 32;
 
-/// Why a secret is not taken.
+/// The cluster secret is too short.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("has {len} characters and needs {CLUSTER_SECRET_LEN_MIN}")]
+#[error("has {len} characters and needs at least {CLUSTER_SECRET_LEN_MIN}")]
 pub struct ClusterSecretError {
-    /// Its length.
+    /// Length of the rejected secret in characters.
     pub len: usize,
 }
 
-/// The secret.
+/// The secret shared by all brokers of a cluster, from which the CA key and token secret are
+/// derived.
 #[derive(Clone)]
 pub struct ClusterSecret(Zeroizing<String>);
 
@@ -40,10 +40,10 @@ impl fmt::Debug for ClusterSecret {
 }
 
 impl ClusterSecret {
-    /// The secret that `text` is; white space around it is none of it.
+    /// Parses a cluster secret, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// [`ClusterSecretError`] for one that could be guessed.
+    /// Fails if it is shorter than [`CLUSTER_SECRET_LEN_MIN`].
     pub fn new(text: &str) -> Result<ClusterSecret, ClusterSecretError> {
         let text = text.trim();
         match text.chars().count() {
@@ -52,30 +52,31 @@ impl ClusterSecret {
         }
     }
 
-    /// One that nobody knows yet.
+    /// Generates a random cluster secret.
     pub fn generate() -> ClusterSecret {
         let mut bytes = Zeroizing::new([0; DERIVED_LEN]);
         SystemRandom::new().fill(&mut *bytes).expect("the system has random numbers");
         ClusterSecret(Zeroizing::new(BASE64.encode(bytes.as_slice())))
     }
 
-    /// Its text, for the file that keeps it.
+    /// Returns the secret in plain text, for writing it to its file.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// What signs the certificates of all brokers.
+    /// Derives the certificate authority that signs the certificates of all brokers.
     pub fn authority(&self) -> Authority {
-        // One in 2^32 is no number that can be a key.
+        // About 1 in 2^32 values is not a valid P-256 scalar, so retry with a counter.
         let key = (0u8..).find_map(|attempt| {
             let bytes = self.derive(&[b"certificate authority", &[attempt]]);
             SecretKey::from_slice(&*bytes).ok()
         });
-        let key = key.expect("one of 256 is a key").to_pkcs8_der();
-        Authority::new(key.expect("a key can be written down").as_bytes())
+        let key = key.expect("one of 256 attempts yields a valid key").to_pkcs8_der();
+        Authority::new(key.expect("a P-256 key encodes as PKCS #8").as_bytes())
     }
 
-    /// What signs the tokens of the cluster, as text that can be handed to tools.
+    /// Derives the secret that signs the cluster's tokens, as base64 text that external tools can
+    /// use.
     pub fn token_secret(&self) -> Zeroizing<String> {
         Zeroizing::new(BASE64.encode(self.derive(&[b"tokens"]).as_slice()))
     }

@@ -1,9 +1,7 @@
-//! The door for fuzzing: any bytes as a token and as its claims; no panic, and nobody gets in by chance.
+//! Fuzzing entry point for token and peer authentication. No input may cause a panic or
+//! authenticate without the secret.
 //!
-//! The target is in `fuzz/`, a workspace of its own for `cargo fuzz run token`; the same function runs over
-//! its corpus in the ordinary tests. Nothing else calls it.
-//!
-//! Law: it accepts every input.
+//! The fuzz target `token` in `fuzz/` calls it, and a unit test runs it over that target's corpus.
 
 use crate::{BrokerTrust, ClusterSecret, TokenKey};
 use danube_core::ids::WallMs;
@@ -18,10 +16,11 @@ static TRUST: LazyLock<BrokerTrust> = LazyLock::new(|| {
 });
 const NOW: WallMs = WallMs(1_700_000_000_000);
 
-/// Bytes as a token, an introduction and a certificate that somebody sends, then as the claims of a token that was signed.
+/// Tries `bytes` as a token, a peer credential and a certificate, all of which must be rejected,
+/// and then as the claims of a correctly signed token.
 pub fn token(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
-        assert!(KEY.verify(text, NOW).is_err(), "nobody has signed it");
+        assert!(KEY.verify(text, NOW).is_err(), "an unsigned token must be rejected");
         assert!(TRUST.check(&[bytes.into()], text, NOW).is_err());
     }
     assert!(TRUST.check(&[bytes.into()], &TRUST.introduction("broker"), NOW).is_err());

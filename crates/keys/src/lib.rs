@@ -1,10 +1,11 @@
-//! Secrets, tokens and certificates.
+//! Secrets, authentication tokens, TLS certificates and the audit log's hash chain.
 //!
-//! A [`TokenKey`] makes and reads the tokens that say who calls; a [`ClusterSecret`] is what all keys of a
-//! cluster follow from; a [`TlsServer`] shows a broker's [`Certificate`]. What a caller may do is decided by the
-//! catalog; where secrets come from, by the binary. Cryptography is that of libraries.
+//! A [`TokenKey`] issues and verifies tokens, a [`ClusterSecret`] derives a cluster's keys, and a
+//! [`TlsServer`] presents a broker's [`Certificate`]. Authorization is decided by the catalog. All
+//! cryptographic primitives come from libraries.
 //!
-//! Law: no secret is printed, and what is read from a client ends in a principal or an error.
+//! Invariant: secrets are never printed, and any client input yields a principal or an error, never
+//! a panic.
 
 mod audit;
 mod certificate;

@@ -1,9 +1,8 @@
-//! This broker as one of a cluster: what the others ask it, what it asks them, and how they do as far as it has heard.
+//! This broker's side of the Raft cluster: sends and handles peer RPCs, forwards requests to the
+//! leader, and tracks when each peer last responded.
 //!
-//! Whatever only the leader can do is asked of it, wherever it is, until it is done or the time is up. What this leaves
-//! to others: the consensus itself, and how letters travel.
-//!
-//! Law: what may have been done is not asked for twice.
+//! Invariant: a forwarded write is retried only if it is certain that the leader did not execute
+//! it.
 
 mod members;
 
@@ -25,32 +24,34 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long something may take that is asked of the leader.
+/// Time limit for finding the Raft leader, and for the local catalog to apply an entry that the
+/// leader has committed.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before a leader is asked again that was none any more.
+/// Longest wait for a leader change before retrying a request that was rejected with `NotLeader`.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// What others ask this broker. A clone is the same.
+/// Handles Raft and catalog RPCs from other brokers. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Post(pub(crate) Arc<Cluster>);
 
 impl Post {
-    /// Answers a letter of another broker.
+    /// Handles one encoded peer RPC and returns the encoded response. Errors are encoded in the
+    /// response.
     pub async fn answer(&self, letter: &[u8]) -> Vec<u8> {
         match unpack::<Letter>(letter) {
             Ok((letter, rest)) => self.0.answer(letter, rest).await,
             Err(why) => {
-                let fault = Fault::invalid(format!("this is no letter of a broker: {why}"));
+                let fault = Fault::invalid(format!("malformed peer RPC: {why}"));
                 pack(&Answer::<()>::Err(Refusal::Fault(fault)), &[])
             }
         }
     }
 }
 
-/// See the module documentation.
+/// State shared by the Raft node, the peer RPC handler and the peer RPC client of this broker.
 pub(crate) struct Cluster {
     pub(crate) node: u64,
-    /// Where others reach this broker; empty for one that is alone.
+    /// This broker's advertised Raft address. Empty in standalone mode.
     pub(crate) address: String,
     pub(crate) seeds: Vec<String>,
     peers: Option<Arc<dyn Peers>>,
@@ -58,14 +59,15 @@ pub(crate) struct Cluster {
     identity: Mutex<Identity>,
     raft: OnceLock<Raft>,
     heard: Mutex<BTreeMap<u64, Heard>>,
-    /// Who had been silent for too long at the last look, and may be given up at any moment.
+    /// Brokers that exceeded the silence limit at the last liveness check. They may be declared
+    /// dead at any moment, so they get no lease.
     doubted: Mutex<Vec<u64>>,
-    /// Changes with each call of a leader.
+    /// Notified on every AppendEntries RPC from a leader, including heartbeats.
     pub(crate) led: tokio::sync::watch::Sender<()>,
     pub(crate) published: Arc<Published>,
 }
 
-/// When another broker answered last, and how often in a row nobody took its connections since then.
+/// When a peer last responded, and how many consecutive connection attempts it has refused since.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Heard {
     pub(crate) at: Instant,
@@ -73,7 +75,7 @@ pub(crate) struct Heard {
 }
 
 impl Cluster {
-    /// That of a broker which is alone, or of which `peers` are the others.
+    /// Creates the cluster state. `peers` is `None` in standalone mode.
     pub(crate) fn new(
         node: u64,
         (address, seeds): (String, Vec<String>),
@@ -100,13 +102,14 @@ impl Cluster {
         let _ = self.raft.set(raft);
     }
 
-    /// The engine, once it runs.
+    /// Returns the Raft handle, or a retryable error while Raft is still starting.
     pub(crate) fn raft(&self) -> Result<&Raft, Refusal> {
         let starting = || Refusal::Fault(Fault::retry("this broker is starting; try again"));
         self.raft.get().ok_or_else(starting)
     }
 
-    /// Refuses once the engine has failed, which would say so in the log at every question, and never have a leader again.
+    /// Returns an error if Raft has stopped or failed. A failed instance never gets a leader again
+    /// and would log an error for every call.
     fn check_engine(&self) -> Answer<()> {
         let failed = self.metrics()?.borrow().running_state.clone();
         match failed {
@@ -116,23 +119,30 @@ impl Cluster {
             }
             Err(fatal) => {
                 self.published.stop(crate::machine::stopped_without_reason(fatal));
-                Err(Refusal::Fault(self.published.stopped().expect("just given").clone()))
+                Err(Refusal::Fault(
+                    self.published.stopped().expect("the stop reason was just set").clone(),
+                ))
             }
         }
     }
 
     pub(crate) fn identity(&self) -> MutexGuard<'_, Identity> {
-        // Nothing can go wrong halfway while it is held.
+        // No update can panic halfway, so a poisoned lock still holds a valid value.
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Belongs to this cluster from now on, if it belonged to none.
+    /// Persists `new` as this broker's cluster identity, unless the broker already belongs to a
+    /// cluster.
     pub(crate) fn join(&self, new: Identity) -> Result<(), Fault> {
         let mut identity = self.identity();
         if identity.cluster.is_none() {
             let new = Identity { recovered: identity.recovered.clone(), ..new };
             let saved = self.file.save_identity(&new);
-            saved.map_err(|error| Fault::internal(format!("the catalog's file: {error}")))?;
+            saved.map_err(|error| {
+                Fault::internal(format!(
+                    "failed to save the cluster identity in the catalog file: {error}"
+                ))
+            })?;
             *identity = new;
         }
         Ok(())
@@ -146,7 +156,8 @@ impl Cluster {
         self.doubted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has whoever is at `address` answer, who is `to` if that is known.
+    /// Sends a peer RPC to `address`. If the target's node id `to` is given, the receiver verifies
+    /// it and the result updates that peer's liveness.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         (to, address): (Option<u64>, &str),
@@ -155,12 +166,12 @@ impl Cluster {
     ) -> Result<Answer<T>, Unsent> {
         let unsent = |is_refused, why: String| Unsent { is_refused, why };
         let Some(peers) = &self.peers else {
-            return Err(unsent(true, "a broker that is alone has no peers".to_owned()));
+            return Err(unsent(true, "a standalone broker has no peers".to_owned()));
         };
         let cluster = self.identity().cluster.clone();
         let is_for_engine = ask.is_for_members();
         let letter = pack(&Letter { cluster, from: self.node, to, ask }, rest);
-        let damaged = |why| unsent(false, format!("the answer of {address} is damaged: {why}"));
+        let damaged = |why| unsent(false, format!("malformed response from {address}: {why}"));
         let answer = peers.send(address, letter).await.and_then(|answer| {
             unpack::<Answer<T>>(&answer).map(|(answer, _)| answer).map_err(damaged)
         });
@@ -168,9 +179,11 @@ impl Cluster {
             let mut heard = self.heard();
             let known = heard.entry(to).or_insert(Heard { at: Instant::now(), refused: 0 });
             match &answer {
-                // Somebody else is there: of this one nothing was heard.
+                // A different broker has this address, so the response says nothing about the
+                // expected one.
                 Ok(Err(Refusal::Stranger(_))) => known.refused = 0,
-                // Its catalog has stopped, as on a full disk: it would keep its topics, and never learn anything again.
+                // The peer's Raft has stopped, for example on a full disk. Do not count it as
+                // alive: it would keep its topics without receiving catalog changes.
                 Ok(Err(Refusal::Fault(_))) if is_for_engine => known.refused = 0,
                 Ok(_) => *known = Heard { at: Instant::now(), refused: 0 },
                 Err(Unsent { is_refused: true, .. }) => known.refused += 1,
@@ -196,7 +209,8 @@ impl Cluster {
             Ask::Latest => pack(&self.latest_here().await, &[]),
             Ask::Lease => pack(&self.lease_here(letter.from).await, &[]),
             Ask::Members => pack(&self.members_here(), &[]),
-            // Whoever belongs to no cluster yet knows no leader.
+            // A broker that is not yet a member does not know the leader, so forward the request
+            // for it.
             Ask::Enrol(change) if letter.cluster.is_none() => {
                 pack(&self.enrol(&change).await.map_err(Refusal::Fault), &[])
             }
@@ -209,13 +223,17 @@ impl Cluster {
         Who { node: self.node, cluster, seeds: self.seeds.clone() }
     }
 
-    /// Whether a letter is for this broker. One that belongs to no cluster belongs to the first that has it as a member.
+    /// Checks that an RPC is addressed to this broker and its cluster. A broker without a cluster
+    /// joins the first one that sends it a Raft RPC.
     fn check(&self, letter: &Letter) -> Result<(), Refusal> {
         let stranger = |why: String| Err(Refusal::Stranger(why));
         if let Some(to) = letter.to
             && to != self.node
         {
-            return stranger(format!("this is broker {}, and not {to}", self.node));
+            return stranger(format!(
+                "the RPC is addressed to broker {to}, but this is broker {}",
+                self.node
+            ));
         }
         let ours = self.identity().cluster.clone();
         let is_asked_to_join = matches!(letter.ask, Ask::Enrol(_)) && letter.cluster.is_none();
@@ -229,12 +247,14 @@ impl Cluster {
                 let name =
                     |name: &Option<String>| name.clone().unwrap_or_else(|| "none".to_owned());
                 let (theirs, ours) = (name(theirs), name(&ours));
-                stranger(format!("this broker belongs to cluster {ours}, and not to {theirs}"))
+                stranger(format!(
+                    "this broker belongs to cluster {ours}, not to the sender's cluster {theirs}"
+                ))
             }
         }
     }
 
-    /// Hands a request to the engine.
+    /// Runs `call` on the Raft handle and converts its error for a peer RPC response.
     async fn with_raft<'a, T, E: fmt::Display, F: Future<Output = Result<T, E>>>(
         &'a self,
         call: impl FnOnce(&'a Raft) -> F,
@@ -261,24 +281,24 @@ impl Cluster {
         Ok(self.raft()?.metrics())
     }
 
-    /// Whether this broker leads, as far as it knows.
+    /// Returns whether this broker believes that it is the Raft leader.
     pub(crate) fn leads(&self) -> bool {
         let metrics = self.metrics();
         metrics.is_ok_and(|metrics| metrics.borrow().current_leader == Some(self.node))
     }
 
-    /// Puts commands in order here.
+    /// Appends a batch to the Raft log as leader and waits until it is applied.
     async fn write_here(&self, batch: Batch) -> Answer<Written> {
         let raft = self.raft()?;
         let led = self.leads();
         match raft.client_write(batch).await {
             Ok(written) => Ok(Written { index: written.log_id.index, ends: written.data }),
             Err(RaftError::APIError(_)) if !led => Err(Refusal::NotLeader),
-            // The next leader may have it, or not.
-            Err(RaftError::APIError(_)) => Err(Refusal::Fault(unclear("its leader has changed"))),
+            // Leadership was lost during the write, so the entry may or may not be committed.
+            Err(RaftError::APIError(_)) => Err(Refusal::Fault(unclear("the leader changed"))),
             Err(RaftError::Fatal(fatal)) => {
                 self.published.stop(crate::machine::stopped_without_reason(fatal));
-                let stopped = self.published.stopped().expect("just given");
+                let stopped = self.published.stopped().expect("the stop reason was just set");
                 Err(Refusal::Fault(stopped.clone()))
             }
         }
@@ -298,12 +318,14 @@ impl Cluster {
             .members()
             .into_iter()
             .find(|it| it.node.0 == node && !self.doubted().contains(&node));
-        // An entry that gives the broker up may be on its way.
+        // An uncommitted entry may declare the broker dead, so it must apply the whole log before
+        // it trusts the lease.
         let written = self.metrics()?.borrow().last_log_index.unwrap_or_default();
         Ok((member.map_or(0, |it| lease_ms(it.silent_ms)), committed.max(written)))
     }
 
-    /// See [`Meta::lease`](crate::Meta::lease).
+    /// Requests a liveness lease from the leader and returns its duration in milliseconds. See
+    /// [`Meta::lease`](crate::Meta::lease).
     pub(crate) async fn lease(&self) -> Result<u64, Fault> {
         let (lease_ms, index) =
             self.at_leader(|| Ask::Lease, || self.lease_here(self.node)).await?;
@@ -317,10 +339,11 @@ impl Cluster {
         }
     }
 
-    /// Puts commands in order, whoever leads; their ends, once this broker has applied them.
+    /// Commits a batch of commands through the leader, and returns their results once this broker
+    /// has applied them.
     ///
     /// # Errors
-    /// `Retry` without a leader, and where it is not known what has become of them.
+    /// `Retry` if there is no leader or the outcome is unknown.
     pub(crate) async fn write(&self, batch: Batch) -> Result<Written, Fault> {
         let written = self
             .at_leader(|| Ask::Propose(batch.clone()), || self.write_here(batch.clone()))
@@ -329,19 +352,20 @@ impl Cluster {
         Ok(written)
     }
 
-    /// Waits until this broker knows all that the cluster has agreed upon by now.
+    /// Waits until this broker has applied everything committed before the call (a linearizable
+    /// read barrier).
     ///
     /// # Errors
-    /// `Retry`: there is no leader, or this broker is far behind.
+    /// `Retry` if there is no leader or this broker lags too far behind.
     pub(crate) async fn catch_up(&self) -> Result<(), Fault> {
         let latest = self.at_leader(|| Ask::Latest, || self.latest_here()).await?;
         self.wait_applied(latest).await
     }
 
-    /// Who belongs to the cluster, and how they do as the leader has heard.
+    /// Fetches the cluster's members and their liveness from the leader.
     ///
     /// # Errors
-    /// `Retry` without a leader.
+    /// `Retry` if there is no leader.
     pub(crate) async fn ask_members(&self) -> Result<Vec<Member>, Fault> {
         self.at_leader(|| Ask::Members, || async { self.members_here() }).await
     }
@@ -357,13 +381,15 @@ impl Cluster {
                 None => Ok(()),
             },
             Err(_) => Err(Fault::retry(
-                "the change is made, and this broker is too far behind to know what came of it; look before \
-                 trying again",
+                "the change was committed, but this broker is too far behind to report its \
+                 result; check the current state before retrying",
             )),
         }
     }
 
-    /// Has the leader do something, which is `here` if that is this broker.
+    /// Runs a request on the Raft leader: calls `local` if this broker leads, and otherwise sends
+    /// `rpc`. Retries until [`LEADER_TIMEOUT`], but only while the request is known to have had no
+    /// effect.
     pub(crate) async fn at_leader<T: DeserializeOwned, F: Future<Output = Answer<T>>>(
         &self,
         ask: impl Fn() -> Ask,
@@ -379,14 +405,15 @@ impl Cluster {
             } else {
                 let ask = ask();
                 let only_reads = matches!(ask, Ask::Latest | Ask::Lease | Ask::Members);
-                // A leader that hands over answers by itself. Any other one that is deposed may be frozen, and all
-                // proposals of this broker would wait behind this one.
+                // Stop waiting for a deposed leader: it may be frozen, and would block all of this
+                // broker's proposals. Membership changes are exempt, because a leader that steps
+                // down for one still responds.
                 let may_hand_over = matches!(ask, Ask::Enrol(_));
                 let deposed = metrics.wait_for(|now| now.current_leader != Some(leader));
                 let answer = tokio::select! {
                     answer = self.ask((Some(leader), &address), ask, &[]) => answer,
                     _ = deposed, if !may_hand_over => {
-                        Err(Unsent { is_refused: only_reads, why: "its leader has changed".to_owned() })
+                        Err(Unsent { is_refused: only_reads, why: "the leader changed".to_owned() })
                     }
                 };
                 match answer {
@@ -399,7 +426,7 @@ impl Cluster {
                 Ok(done) => return Ok(done),
                 Err(Refusal::Fault(fault)) => return Err(fault),
                 Err(Refusal::NotLeader | Refusal::Stranger(_)) if Instant::now() < until => {
-                    // Who leads is news that is on its way.
+                    // Wait briefly to learn the new leader.
                     let other = metrics.wait_for(|now| now.current_leader != Some(leader));
                     let _ = timeout(AGAIN, other).await;
                 }
@@ -409,7 +436,7 @@ impl Cluster {
     }
 }
 
-/// Who leads, as soon as somebody does.
+/// Waits until a Raft leader is known, and returns its node id and address.
 async fn leader(
     metrics: &mut tokio::sync::watch::Receiver<EngineMetrics>,
     until: Instant,
@@ -425,14 +452,15 @@ async fn leader(
 
 fn no_leader() -> Fault {
     Fault::retry(
-        "the catalog has no leader at the moment: more than half of the voting brokers must be there; \
-         `danube ctl cluster status` says who is missing",
+        "the catalog has no leader at the moment: more than half of the voting brokers must \
+         be reachable; `danube ctl cluster status` shows which are missing",
     )
 }
 
 fn unclear(why: &str) -> Fault {
     Fault::retry(format!(
-        "the catalog did not answer: {why}; the change may still happen, so look before trying again"
+        "the catalog did not respond: {why}; the change may still happen, so check the \
+         current state before retrying"
     ))
 }
 
@@ -446,6 +474,9 @@ pub(crate) fn fault(refusal: Refusal) -> Fault {
 
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster").field("node", &self.node).field("address", &self.address).finish()
+        f.debug_struct("RaftCluster")
+            .field("node", &self.node)
+            .field("address", &self.address)
+            .finish()
     }
 }

@@ -1,10 +1,8 @@
-//! The one file of the catalog: the consensus log, the vote and the latest snapshot.
+//! The catalog's redb file, which stores the Raft log, the vote and the latest snapshot.
+//! `docs/formats/catalog.md` specifies the format.
 //!
-//! `docs/formats/catalog.md` describes it. What the records mean is left to [`log`](crate::log)
-//! and [`machine`](crate::machine).
-//!
-//! Law: a write that returned is on the device, and a file that was not finished being made is
-//! never taken for a finished one: it gets its name last.
+//! Invariant: a write is durable when it returns. A new file is initialized under a temporary name
+//! and then renamed, so a partly created file is never opened.
 
 use crate::error::MetaError;
 use crate::types::{Entry, LogId, SnapshotMeta, Vote};
@@ -25,20 +23,21 @@ pub(crate) const FILE: &str = "raft.redb";
 const FILE_UNFINISHED: &str = "raft.redb.new";
 const LOCK_FILE: &str = "raft.lock";
 
-/// Version of the tables and their records.
+/// Format version of the catalog file's tables and records.
 const FORMAT: u32 = 1;
-/// The catalog is small and lives in memory; the database need not keep it a second time.
+/// Size of redb's page cache. It is small because the catalog is already held in memory.
 const CACHE_BYTES_MAX: usize = 4 << 20;
 
-/// Index of a log entry to the entry, as JSON.
+/// The Raft log: entry index to JSON-encoded entry.
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("raft_log");
-/// Everything there is one of, as JSON.
+/// Single records such as the vote, node id and snapshot metadata, stored as JSON by key.
 const STATE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("raft_state");
-/// The last two snapshots: 0 or 1, and the number of a part, to the part.
+/// The last two snapshots, split into parts and keyed by slot (0 or 1) and part number.
 const PARTS: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("raft_snapshot_parts");
-/// Bytes of a part. The consensus, with its heartbeats, waits while one is written.
+/// Size of one stored snapshot part. It is small because Raft, including its heartbeats, is blocked
+/// while a part is written.
 const PART_LEN: usize = 125_000;
-/// The format level from which on brokers read parts.
+/// First catalog format level at which snapshots are stored in parts.
 const PARTS_LEVEL: u32 = 14;
 
 const KEY_FORMAT: &str = "format";
@@ -50,27 +49,28 @@ const KEY_SNAPSHOT_META: &str = "snapshot_meta";
 const KEY_SNAPSHOT: &str = "snapshot";
 const KEY_PARTS: &str = "snapshot_parts";
 
-/// To which cluster the node belongs; nothing for one that has always been alone.
+/// The persisted record of which cluster this node belongs to. Empty if it has always been
+/// standalone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Identity {
-    /// The cluster's name, which is given once.
+    /// The cluster's name, assigned when the cluster is bootstrapped.
     pub cluster: Option<String>,
-    /// With whom it is founded, by their addresses, where this node founds it.
+    /// Node ids and addresses of the initial voters, if this node bootstraps the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founded: Option<BTreeMap<u64, String>>,
-    /// The seed nodes of the recovery file that it was started with last.
+    /// Seed addresses from the recovery file of the last start, kept so that a recovery is applied
+    /// only once.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub recovered: BTreeSet<String>,
 }
 
-/// What a read or write of the file can fail with.
+/// A failure to read or write the catalog file.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
-    /// The database or the device.
     #[error("{0}")]
     Database(redb::Error),
-    /// A record that is not what we wrote.
+    /// A stored record is missing or cannot be decoded.
     #[error("record `{record}` is damaged: {why}")]
     Record { record: String, why: String },
 }
@@ -81,28 +81,31 @@ impl<E: Into<redb::Error>> From<E> for FileError {
     }
 }
 
-/// The open file, locked for this process.
+/// The open catalog database, locked exclusively for this process.
 #[derive(Debug)]
 pub(crate) struct File {
     path: PathBuf,
     database: Database,
-    /// Held by who writes next: the database itself would let one writer go on and on.
+    /// Held while waiting to begin a write transaction. Without it, redb lets one busy writer
+    /// starve the others.
     next_writer: Mutex<()>,
-    /// Held while a snapshot is saved.
+    /// Serializes snapshot writes, which span several transactions.
     saving: Mutex<()>,
-    /// Ends with the process, however that ends.
+    /// Exclusive lock on the catalog directory. The OS releases it when the process exits, even
+    /// after a crash.
     _lock: OsFile,
 }
 
 impl File {
-    /// Opens the file in `dir`, making both where missing; a new file is for node `node`.
+    /// Opens the catalog file in `dir`, creating both if missing. `node` is stored as the node id
+    /// only in a new file.
     pub(crate) fn open(dir: &Path, node: u64) -> Result<File, MetaError> {
         let io = |doing, path: &Path, error: std::io::Error| MetaError::Io {
             doing,
             path: path.to_path_buf(),
             why: error.to_string(),
         };
-        std::fs::create_dir_all(dir).map_err(|error| io("make directory", dir, error))?;
+        std::fs::create_dir_all(dir).map_err(|error| io("create directory", dir, error))?;
         let lock = lock(dir)?;
         let path = dir.join(FILE);
         match path.try_exists() {
@@ -137,7 +140,7 @@ impl File {
                 file.initialise(node).map_err(|error| file.error("write", &error))?;
                 std::fs::rename(&unfinished, &path)
                     .and_then(|()| OsFile::open(dir)?.sync_all())
-                    .map_err(|error| io("make", &path, error))?;
+                    .map_err(|error| io("create", &path, error))?;
                 Ok(file)
             }
             Err(error) => Err(io("find", &path, error)),
@@ -160,13 +163,13 @@ impl File {
         match self.get::<u32>(KEY_FORMAT).map_err(|error| damaged(error.to_string()))? {
             Some(FORMAT) => Ok(()),
             Some(other) => Err(damaged(format!(
-                "it has format `{other}`, this version of danube knows {FORMAT}"
+                "it has format `{other}`, but this version of danube supports format {FORMAT}"
             ))),
             None => Err(damaged("it has no format number".to_owned())),
         }
     }
 
-    /// The file's own account of a failure.
+    /// Converts a file error into a [`MetaError`] that names the catalog file.
     pub(crate) fn error(&self, doing: &'static str, error: &FileError) -> MetaError {
         match error {
             FileError::Database(redb::Error::Corrupted(_)) | FileError::Record { .. } => {
@@ -178,7 +181,7 @@ impl File {
         }
     }
 
-    /// Which node this is.
+    /// Returns the Raft node id stored in the catalog file.
     pub(crate) fn node(&self) -> Result<u64, FileError> {
         self.get(KEY_NODE)?.ok_or_else(|| FileError::Record {
             record: KEY_NODE.to_owned(),
@@ -194,7 +197,8 @@ impl File {
         self.put(&[(KEY_IDENTITY, &encode(identity))])
     }
 
-    /// Saves the identity together with an entry that no leader has made, and a vote above it.
+    /// Atomically saves the cluster identity and, for a forced recovery, a locally created
+    /// membership entry and a vote with a higher term.
     pub(crate) fn save_recovery(
         &self,
         identity: &Identity,
@@ -217,7 +221,7 @@ impl File {
         self.put(&[(KEY_VOTE, &encode(vote))])
     }
 
-    /// The last entry that was removed because a snapshot covers it.
+    /// Returns the id of the last Raft log entry that was purged after a snapshot.
     pub(crate) fn purged(&self) -> Result<Option<LogId>, FileError> {
         self.get(KEY_PURGED)
     }
@@ -250,14 +254,14 @@ impl File {
         Ok(write.commit()?)
     }
 
-    /// Removes the entries from `index` on.
+    /// Removes the Raft log entries at and after `index`.
     pub(crate) fn truncate(&self, index: u64) -> Result<(), FileError> {
         let write = self.begin_write()?;
         remove_range(&mut write.open_table(LOG)?, index..)?;
         Ok(write.commit()?)
     }
 
-    /// Removes the entries up to and with `last`.
+    /// Removes the Raft log entries up to and including `last`.
     pub(crate) fn purge(&self, last: &LogId) -> Result<(), FileError> {
         let write = self.begin_write()?;
         {
@@ -292,7 +296,8 @@ impl File {
         Ok(Some((meta, bytes)))
     }
 
-    /// Replaces the snapshot by that of a catalog of `level`, unless it is a later one; all of it or nothing.
+    /// Atomically replaces the stored snapshot, unless the stored one is newer. `level` is the
+    /// catalog's format level and selects the storage layout.
     pub(crate) fn save_snapshot(
         &self,
         meta: &SnapshotMeta,
@@ -300,7 +305,7 @@ impl File {
         bytes: &[u8],
     ) -> Result<(), FileError> {
         let _alone = self.saving.lock();
-        // The leader's may have come while this one was made.
+        // A newer snapshot from the leader may have been installed while this one was built.
         if self.snapshot_meta()?.is_some_and(|it| it.last_log_id > meta.last_log_id) {
             return Ok(());
         }
@@ -308,7 +313,7 @@ impl File {
             return self.put(&[(KEY_SNAPSHOT_META, &encode(meta)), (KEY_SNAPSHOT, bytes)]);
         }
         let number = self.get::<u64>(KEY_PARTS)?.map_or(0, |before| before ^ 1);
-        // It takes the place of the last but one, which may have had more parts.
+        // Overwrite the inactive slot, then remove any extra parts of the snapshot that it held.
         for (at, part) in (0..).zip(bytes.chunks(PART_LEN)) {
             let write = self.begin_write()?;
             write.open_table(PARTS)?.insert((number, at), part)?;
@@ -317,7 +322,8 @@ impl File {
         let (write, end) = (self.begin_write()?, bytes.len().div_ceil(PART_LEN) as u64);
         write.open_table(PARTS)?.retain_in((number, end)..=(number, u64::MAX), |_, _| false)?;
         write.commit()?;
-        // An earlier version reads this much, and says which level it lacks.
+        // Older versions read only this record, and use it to report the format level that they
+        // lack.
         let head = encode(&serde_json::json!({ "level": level }));
         self.put(&[
             (KEY_SNAPSHOT_META, &encode(meta)),
@@ -329,9 +335,9 @@ impl File {
     fn begin_write(&self) -> Result<redb::WriteTransaction, FileError> {
         let _next = self.next_writer.lock();
         let mut write = self.database.begin_write()?;
-        // With one phase, damage to the last commit looks like one that was cut off by a crash,
-        // and the database quietly goes back to the one before: a confirmed change would be gone.
-        // The second sync is cheap, since changes of the catalog are few and share their writes.
+        // With one-phase commit, redb cannot tell a corrupt last commit from one interrupted by a
+        // crash, and silently rolls it back, losing an acknowledged change. The second fsync is
+        // cheap because catalog changes are rare and batched.
         write.set_two_phase_commit(true);
         Ok(write)
     }
@@ -374,7 +380,7 @@ fn lock(dir: &Path) -> Result<OsFile, MetaError> {
         .create(true)
         .truncate(false)
         .open(&path)
-        .map_err(|error| io("make", error))?;
+        .map_err(|error| io("create", error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(MetaError::InUse { dir: dir.to_path_buf() }),
@@ -385,18 +391,19 @@ fn lock(dir: &Path) -> Result<OsFile, MetaError> {
 fn open_database(dir: &Path, path: &Path) -> Result<Database, MetaError> {
     let empty = std::fs::metadata(path).is_ok_and(|found| found.len() == 0);
     if empty {
-        // The database would take it for a new one, and a whole catalog would be gone unnoticed.
+        // redb would initialize an empty file as a new database, silently losing the whole catalog.
         let why = "it is empty".to_owned();
         return Err(MetaError::Damaged { path: path.to_path_buf(), why });
     }
     Builder::new()
         .set_cache_size(CACHE_BYTES_MAX)
-        // Else a file that was altered behind our back is trusted, and trips us later.
+        // Detect external modification now rather than failing later.
         .set_check_integrity_on_open(true)
         .create(path)
         .inspect(|_| {
-            // It holds storage credentials, and a copy keeps the mode. Only the owner may change
-            // that; the broker restricts the directory as well, and warns where it cannot.
+            // The catalog holds storage credentials, and copies inherit the file mode. This fails
+            // unless the process owns the file; the broker also restricts the directory, and warns
+            // if it cannot.
             let _ = std::fs::set_permissions(path, Permissions::from_mode(0o600));
         })
         .map_err(|error| match error {
@@ -423,14 +430,14 @@ fn remove_range(
 }
 
 fn encode(record: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(record).expect("plain data with text keys is JSON")
+    serde_json::to_vec(record).expect("a Raft record serializes to JSON")
 }
 
 fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, FileError> {
     let damaged = |why: String| FileError::Record { record: format!("log entry {index}"), why };
     let entry: Entry = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     if entry.log_id.index != index {
-        return Err(damaged(format!("it says that it is entry {}", entry.log_id.index)));
+        return Err(damaged(format!("it contains log index {}", entry.log_id.index)));
     }
     Ok(entry)
 }

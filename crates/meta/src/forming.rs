@@ -1,23 +1,26 @@
-//! How brokers that were started together become one cluster: what one of them does next, given who answers.
+//! Cluster bootstrap: decides from the seed nodes' responses whether a new broker creates a
+//! cluster, joins one, or waits.
 //!
-//! Law: a cluster is founded once. One broker founds it, after every one of the others has said that it is new and was
-//! told of the same addresses; whoever finds a cluster joins that.
+//! Invariant: a cluster is created once, by the seed with the lowest node id, after every seed has
+//! confirmed that it is new and has the same seed list. A broker that finds an existing cluster
+//! joins it.
 
 use crate::peers::Who;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a broker does next that belongs to no cluster.
+/// The next step for a broker that does not belong to a cluster yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// It founds one with these, by their addresses.
+    /// Create a cluster with these node ids and addresses as voters.
     Found(BTreeMap<u64, String>),
-    /// It asks the one at this address to be taken in.
+    /// Ask the cluster member at this address to add this broker.
     Join(String),
-    /// It waits, and asks again. Says for what.
+    /// Poll the seeds again later, for the given reason.
     Wait(String),
 }
 
-/// What `me` does that was told to form a cluster with `seeds`, of which `answers` has who answers there.
+/// Decides the next bootstrap step for node `me`. `responses` has one entry per seed, `None` if
+/// that seed did not respond.
 pub(crate) fn next(me: u64, seeds: &[String], answers: &[Option<Who>]) -> Next {
     let at = || seeds.iter().zip(answers);
     let found = at().find_map(|(seed, who)| who.as_ref()?.cluster.as_ref().map(|_| seed));
@@ -27,7 +30,7 @@ pub(crate) fn next(me: u64, seeds: &[String], answers: &[Option<Who>]) -> Next {
     let silent: Vec<&str> =
         at().filter(|(_, who)| who.is_none()).map(|(seed, _)| &**seed).collect();
     if !silent.is_empty() {
-        return Next::Wait(format!("no answer yet from {}", silent.join(" and ")));
+        return Next::Wait(format!("no response yet from {}", silent.join(" and ")));
     }
     let known = |seeds: &[String]| seeds.iter().cloned().collect::<BTreeSet<_>>();
     let other =
@@ -42,16 +45,21 @@ pub(crate) fn next(me: u64, seeds: &[String], answers: &[Option<Who>]) -> Next {
     let members: BTreeMap<u64, String> =
         at().filter_map(|(seed, who)| Some((who.as_ref()?.node, seed.clone()))).collect();
     if members.len() < seeds.len() {
-        return Next::Wait("two of the seed nodes are the same broker; name each once".to_owned());
+        return Next::Wait(
+            "two of the seed addresses lead to the same broker; list each broker once".to_owned(),
+        );
     }
     match members.first_key_value() {
         _ if !members.contains_key(&me) => Next::Wait(format!(
-            "this broker is none of the seed nodes, and they have formed no cluster yet: {}",
+            "this broker is not a seed node, and the seed nodes have not formed a cluster \
+             yet: {}",
             seeds.join(",")
         )),
         Some((first, _)) if *first == me => Next::Found(members),
-        Some((_, address)) => Next::Wait(format!("the broker at {address} forms the cluster")),
-        None => Next::Wait("no seed nodes were named".to_owned()),
+        Some((_, address)) => {
+            Next::Wait(format!("waiting until the broker at {address} forms the cluster"))
+        }
+        None => Next::Wait("no seed nodes are configured".to_owned()),
     }
 }
 
@@ -77,7 +85,7 @@ mod tests {
             other => panic!("{other:?}"),
         };
         assert!(waits(7, &all).contains("at b forms"));
-        assert!(waits(4, &all).contains("none of the seed nodes"));
+        assert!(waits(4, &all).contains("not a seed node"));
         assert!(waits(5, &[new(7), new(5), None]).contains("from c"));
         assert!(
             waits(5, &[new(7), new(5), who(9, None, &["c"])]).contains("at c was started with")

@@ -1,10 +1,10 @@
-//! The face of the replicated catalog.
+//! [`Meta`], the public handle to the replicated catalog.
 
 use crate::cluster::{Cluster, Member};
 use crate::error::MetaError;
 use crate::node::{self, PROPOSALS_MAX, Request, Task};
 use crate::options::{ClusterOptions, MetaOptions};
-use crate::peers::Enrol;
+use crate::peers::{Enrol, Pending};
 use crate::published::{MetaStats, Published};
 use danube_catalog::Catalog;
 use danube_catalog::change::{Change, Command, Outcome};
@@ -13,14 +13,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Questions about the cluster that may wait for the consensus thread.
+/// Capacity of the queue of cluster queries and membership requests for the Raft thread.
 pub(crate) const TASKS_MAX: usize = 64;
-/// How long a proposal may take: with other brokers, twice as long as it may be looked for a leader.
+/// Timeout of a catalog proposal in standalone mode.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a catalog proposal in a cluster: long enough to wait twice for a leader.
 const PROPOSE_TIMEOUT_CLUSTER: Duration = Duration::from_secs(11);
 
-/// The replicated catalog. A clone is another handle to the same; when the last one is dropped the
-/// catalog closes by itself, but only [`Meta::close`] says when.
+/// Handle to the replicated catalog. Clones share the same catalog. Dropping the last handle closes
+/// it in the background; call [`Meta::close`] to wait for that.
 #[derive(Debug, Clone)]
 pub struct Meta {
     pub(crate) requests: mpsc::Sender<Request>,
@@ -28,23 +29,24 @@ pub struct Meta {
     timeout: Duration,
     published: Arc<Published>,
     node: NodeId,
-    /// Its sender lives as long as the thread has files open.
+    /// The Raft thread drops the sender of this channel after closing the catalog's files.
     alive: watch::Receiver<()>,
 }
 
 impl Meta {
-    /// Opens the catalog as a cluster of one. When this returns, the node leads and
-    /// [`Meta::view`] has everything that was ever confirmed.
+    /// Opens the catalog as a single-node Raft cluster. On return, the node is the leader and
+    /// [`Meta::view`] includes every committed change.
     ///
     /// # Errors
-    /// The directory cannot be used, is in use, or holds what this version cannot read.
+    /// Fails if the directory is inaccessible, locked by another process, or unreadable by this
+    /// version.
     pub async fn open(options: MetaOptions) -> Result<Meta, MetaError> {
         Meta::start(options, None).await
     }
 
-    /// Opens the catalog as one of a cluster, which is formed, found or waited for as `cluster` says. When this returns,
-    /// [`Meta::view`] has everything that the cluster had agreed upon when it was called; until then it may take as long as it
-    /// takes the others to be there.
+    /// Opens the catalog as a cluster member, first creating or joining the cluster if necessary.
+    /// Waits without a time limit for a quorum. On return, [`Meta::view`] includes every change
+    /// committed before the call.
     ///
     /// # Errors
     /// As [`Meta::open`].
@@ -71,29 +73,31 @@ impl Meta {
         std::thread::Builder::new()
             .name("danube-meta".to_owned())
             .spawn(move || node::run((&options, cluster), &shown, ready, (queue, asked), living))
-            .map_err(|error| not_started(format!("no thread: {error}")))?;
-        // The thread ends without a word only when it panics; the database may do that over a
-        // file that was altered behind its back.
+            .map_err(|error| not_started(format!("failed to spawn the Raft thread: {error}")))?;
+        // The thread exits without reporting only if it panics, which redb may do on a corrupted
+        // file.
         let node = opened.await.unwrap_or_else(|_| {
-            Err(not_started("its thread failed; the file may be damaged, see the log".to_owned()))
+            Err(not_started(
+                "the Raft thread panicked; the catalog file may be damaged, see the log".to_owned(),
+            ))
         })?;
         Ok(Meta { requests, tasks, timeout, published, node, alive })
     }
 
-    /// Puts `change` in order behind all earlier ones and applies it. `at` is the time that the
-    /// catalog will remember for it. When this returns an outcome, the change is on the device and
-    /// in [`Meta::view`]. Dropping the future does not take the proposal back.
+    /// Commits `change` through Raft and applies it, with `at` as its timestamp. On success the
+    /// change is durable and visible in [`Meta::view`]. Dropping the future does not cancel the
+    /// proposal.
     ///
     /// # Errors
-    /// The refusal of the change; [`Retry`](danube_core::FaultKind::Retry) when there is no leader,
-    /// the catalog is closing, or no answer came in time (the change may then still
-    /// happen); [`Unsupported`](danube_core::FaultKind::Unsupported) or
-    /// [`Internal`](danube_core::FaultKind::Internal) when the catalog has stopped for good.
+    /// The catalog's rejection of the change; [`Retry`](danube_core::FaultKind::Retry) if there is
+    /// no leader, the catalog is closing, or the proposal timed out (it may still be applied);
+    /// [`Unsupported`](danube_core::FaultKind::Unsupported) or
+    /// [`Internal`](danube_core::FaultKind::Internal) if the catalog has stopped permanently.
     pub async fn propose(&self, change: impl Into<Change>, at: WallMs) -> Result<Outcome, Fault> {
         self.propose_command(Command::new(change.into(), at)).await
     }
 
-    /// The same, asked for by `by`, which the catalog's trail is to have.
+    /// Like [`Meta::propose`], and records the principal `by` in the catalog's audit trail.
     ///
     /// # Errors
     /// As [`Meta::propose`].
@@ -106,8 +110,8 @@ impl Meta {
         self.propose_command(Command::new(change.into(), at).by(by)).await
     }
 
-    /// Proposes a command that the caller has built. Every proposal passes here, and is held against
-    /// the [admission rules](Catalog::admit) first.
+    /// Proposes a prebuilt command after checking it against the catalog's [admission
+    /// rules](Catalog::admit). All proposals go through this method.
     ///
     /// # Errors
     /// As [`Meta::propose`].
@@ -124,22 +128,24 @@ impl Meta {
         match tokio::time::timeout(self.timeout, asking).await {
             Ok(end) => end,
             Err(_) => Err(Fault::retry(format!(
-                "the catalog gave no answer within {} s; the change may still happen, so look \
-                 before trying again",
+                "the catalog did not respond within {} s; the change may still happen, so \
+                 check the current state before retrying",
                 self.timeout.as_secs()
             ))),
         }
     }
 
-    /// Waits until [`Meta::view`] has everything that the cluster has agreed upon by now.
+    /// Waits until [`Meta::view`] includes every change committed before the call.
     ///
     /// # Errors
-    /// `Retry`: there is no leader, or this broker is far behind.
+    /// `Retry` if there is no leader or this broker lags too far behind.
     pub async fn catch_up(&self) -> Result<(), Fault> {
         self.with_cluster(|cluster| async move { cluster.catch_up().await }).await?
     }
 
-    /// For how many milliseconds from this call on the broker is not given up for silence, unless [`Meta::view`] says that it was.
+    /// Obtains a liveness lease from the leader. Returns the milliseconds, counted from the start
+    /// of the call, during which this broker will not be declared dead, unless [`Meta::view`] shows
+    /// that it already was.
     ///
     /// # Errors
     /// As [`Meta::catch_up`].
@@ -147,41 +153,44 @@ impl Meta {
         self.with_cluster(|cluster| async move { cluster.lease().await }).await?
     }
 
-    /// Who belongs to the cluster, and how they do: as the leader has heard, or else as they answer now.
+    /// Returns the cluster's members and their liveness as seen by the leader, or by pinging each
+    /// one if the leader is unavailable.
     ///
     /// # Errors
-    /// `Retry`: the catalog is closing.
+    /// `Retry` if the catalog is closing.
     pub async fn members(&self) -> Result<Vec<Member>, Fault> {
         self.with_cluster(|cluster| async move { cluster.survey().await }).await
     }
 
-    /// The same as this broker has heard, if it leads; else nobody, and what it had heard is forgotten. Who is silent for too long
-    /// in the answer gets no [lease](Meta::lease) until the next call.
+    /// Returns the members and their liveness if this broker is the leader; otherwise clears its
+    /// liveness data and returns `None`. Members reported as silent for too long get no
+    /// [lease](Meta::lease) until the next call.
     ///
     /// # Errors
-    /// `Retry`: the catalog is closing.
+    /// `Retry` if the catalog is closing.
     pub async fn led_members(&self) -> Result<Option<Vec<Member>>, Fault> {
         self.with_cluster(|cluster| async move { cluster.led_members().await }).await
     }
 
-    /// The number of the broker at `address`, which need not belong to the cluster.
+    /// Returns the node id of the broker at `address`, which need not be a cluster member.
     ///
     /// # Errors
-    /// `Precondition`: none answers there.
+    /// `Precondition` if no broker responds there.
     pub async fn who_is(&self, address: &str) -> Result<NodeId, Fault> {
         let address = address.to_owned();
         self.with_cluster(|cluster| async move { cluster.who_is(&address).await }).await?
     }
 
-    /// Changes who belongs to the cluster.
+    /// Adds, promotes or removes a member of the Raft cluster.
     ///
     /// # Errors
-    /// `Precondition` for what cannot be; `Retry` without a leader, or while another change is under way.
+    /// `Precondition` if the change is not allowed; `Retry` if there is no leader or another change
+    /// is in progress.
     pub async fn enrol(&self, change: Enrol) -> Result<(), Fault> {
         self.with_cluster(|cluster| async move { cluster.enrol(&change).await }).await?
     }
 
-    /// Has the consensus thread do something, which proposals do not wait for.
+    /// Runs `work` as a separate task on the Raft thread, so that it does not block proposals.
     async fn with_cluster<T: Send + 'static, F: Future<Output = T> + Send>(
         &self,
         work: impl FnOnce(Arc<Cluster>) -> F + Send + 'static,
@@ -194,49 +203,52 @@ impl Meta {
         answer.await.map_err(|_| self.gone())
     }
 
-    /// The catalog as applied here so far.
+    /// Returns the catalog as applied on this broker so far. It may lag behind the leader.
     pub fn view(&self) -> Arc<Catalog> {
         self.published.view()
     }
 
-    /// Tells of each revision of the catalog that brokers have to act upon: see
-    /// [`Outcome::is_followed`]. Revisions grow, and may skip numbers. The view is then at least of
-    /// that revision.
+    /// Subscribes to the catalog revisions that brokers must act on, such as a topic deletion.
+    /// Revisions increase and may skip numbers. [`Meta::view`] is at least at the notified
+    /// revision.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.published.watch()
     }
 
-    /// Tells when topics were made, with the number that the next one gets. The view has them then.
+    /// Subscribes to topic creation. The value is the id that the next topic will get;
+    /// [`Meta::view`] already includes the new topics.
     pub fn watch_topics(&self) -> watch::Receiver<TopicId> {
         self.published.watch_topics()
     }
 
-    /// Tells when it has changed who may do what. The view has it then.
+    /// Subscribes to changes of the authorization settings. [`Meta::view`] already includes the
+    /// change.
     pub fn watch_security(&self) -> watch::Receiver<u64> {
         self.published.watch_security()
     }
 
-    /// Why this broker's catalog follows no change any more, until a restart.
+    /// Returns the fatal error that stopped this broker from applying catalog changes, if any. Only
+    /// a restart clears it.
     pub fn failure(&self) -> Option<&Fault> {
         self.published.stopped()
     }
 
-    /// This broker's number in its cluster.
+    /// Returns this broker's Raft node id.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// How the consensus stands now.
+    /// Returns current Raft statistics.
     pub fn stats(&self) -> MetaStats {
         self.published.stats()
     }
 
-    /// Closes the catalog: what was taken is finished unless it waits for other brokers, and when this returns the files are closed
-    /// and another process may have them. Proposals from now on are refused with
-    /// [`Retry`](danube_core::FaultKind::Retry). Closing twice does no harm.
+    /// Closes the catalog and waits until its files are released. Proposals in progress complete
+    /// unless they are waiting for other brokers; later ones fail with
+    /// [`Retry`](danube_core::FaultKind::Retry). Idempotent.
     pub async fn close(&self) {
         self.published.close();
-        // Where nobody takes the request any more it is closing already.
+        // A send error means that the Raft thread is already shutting down.
         let _ = self.requests.send(Request::Close).await;
         let mut alive = self.alive.clone();
         while alive.changed().await.is_ok() {}
@@ -250,7 +262,9 @@ impl Meta {
     fn gone(&self) -> Fault {
         match self.published.stopped() {
             Some(fault) => fault.clone(),
-            None => Fault::retry("the catalog is closed or closing; try another broker, or later"),
+            None => {
+                Fault::retry("the catalog is closed or closing; try another broker or retry later")
+            }
         }
     }
 }

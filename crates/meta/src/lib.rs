@@ -1,21 +1,21 @@
-//! The replicated catalog: every broker holds a [`Catalog`](danube_catalog::Catalog), and
-//! all hold the same one.
+//! The replicated catalog: every broker holds the same [`Catalog`](danube_catalog::Catalog), kept
+//! in sync by Raft.
 //!
-//! [`Meta`] puts changes in an order, keeps them, applies them and shows the result. What a change
-//! means is decided in `danube-catalog`; who acts on it is left to the broker. No message and no
-//! state of a message ever goes through here. This is the only crate that names the consensus
-//! library and the database under it, and neither shows in its face.
+//! [`Meta`] replicates, persists and applies catalog changes; `danube-catalog` defines what each
+//! change does. Messages and their delivery state never pass through Raft. The crate is built on
+//! openraft and redb, and exposes neither in its API.
 //!
-//! A broker is alone, or one of a cluster; brokers of a cluster send each other letters, and how these
-//! travel is the business of whoever opens the catalog ([`Peers`]).
+//! A broker runs standalone or in a cluster. In a cluster, the caller supplies the transport for
+//! peer RPCs ([`PeerTransport`]).
 //!
 //! ```text
 //!  propose ─▶ queue ─▶ batch ─▶ raft ─▶ log (fsync) ─▶ apply ─▶ view, watch ─▶ outcome
 //! ```
 //!
-//! Law: a change whose outcome was returned is on the device and in [`Meta::view`].
+//! Invariant: once a change's outcome is returned, the change is durable and visible in
+//! [`Meta::view`].
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod cluster;
@@ -45,12 +45,11 @@ pub use peers::{Enrol, Peers, Pending, Unsent};
 pub use published::MetaStats;
 pub use restore::restore;
 
-/// Under which name the consensus library logs, for whoever sets log levels: it is noisy at
-/// `info`.
+/// The `tracing` target of openraft, for configuring log levels. It is noisy at `info`.
 pub const CONSENSUS_LOG_TARGET: &str = "openraft";
 
-/// The name of the catalog's file in its directory, for whoever looks at a directory from outside.
+/// Name of the catalog's database file within its directory.
 pub const FILE_NAME: &str = file::FILE;
-/// What of it an operator wants. Left out is what it says of a broker that is away, many times a second; that is logged here,
-/// once.
+/// Log filter that keeps only the openraft warnings useful to an operator. It drops the errors that
+/// openraft logs many times a second about an unreachable broker; this crate logs that once.
 pub const CONSENSUS_LOG_QUIET: &str = "openraft=warn,openraft::replication=off,openraft::core::raft_core=off,openraft::engine::handler::replication_handler=error";

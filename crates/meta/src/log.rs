@@ -1,6 +1,6 @@
-//! The consensus log in the file, as the consensus library wants to see it.
+//! openraft's log storage traits, implemented on the catalog file.
 //!
-//! Law (the library's): entries have no hole between them, and writes are done one after another.
+//! Invariant (required by openraft): the log has no gaps, and writes are serialized.
 
 use crate::file::File;
 use crate::types::{Entry, LogId, StorageError, Types, Vote};
@@ -10,7 +10,7 @@ use std::fmt::Debug;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-/// The log and the vote. A clone reads the same file.
+/// Storage for the Raft log and vote. Clones share the same file.
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
     file: Arc<File>,
@@ -73,7 +73,7 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: Send,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        // The thread is the consensus engine's own, so waiting for the device here delays no one.
+        // Blocking on fsync is acceptable, because Raft has a dedicated thread.
         match self.file.append(&entries) {
             Ok(()) => {
                 callback.log_io_completed(Ok(()));

@@ -1,10 +1,8 @@
-//! Applies the ordered commands to the catalog, and keeps snapshots of it.
+//! The Raft state machine: applies committed commands to the in-memory catalog and builds
+//! snapshots. A restart loads the latest snapshot and replays the log after it.
 //!
-//! The catalog lives in memory; a restart takes the latest snapshot and applies the log from
-//! there. What a command does is decided in `danube-core`.
-//!
-//! Law: a command that cannot be read stops the machine, with an error that says which level is
-//! needed. It is never skipped: this broker would then believe something else than the others.
+//! Invariant: a command that cannot be decoded stops the state machine with an error that names the
+//! required format level. Skipping it would make this replica diverge.
 
 use crate::file::{File, FileError};
 use crate::published::Published;
@@ -17,11 +15,11 @@ use openraft::{AnyError, EntryPayload, RaftSnapshotBuilder, StorageIOError};
 use std::io::Cursor;
 use std::sync::Arc;
 
-/// A snapshot gets a quarter of a processor that somebody else wants as well.
+/// Nice value of the thread that encodes snapshots. It gets about a quarter of a contended CPU.
 #[cfg(target_os = "linux")]
 const SNAPSHOT_NICENESS: i32 = 5;
 
-/// The catalog as applied so far.
+/// The Raft state machine that applies committed commands to the catalog.
 #[derive(Debug)]
 pub(crate) struct Machine {
     file: Arc<File>,
@@ -29,7 +27,7 @@ pub(crate) struct Machine {
     state: State,
 }
 
-/// What a snapshot is made of. A clone costs next to nothing.
+/// The catalog, last applied log id and membership that make up a snapshot. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 struct State {
     catalog: Catalog,
@@ -50,7 +48,8 @@ impl State {
         self.applied.map_or(0, |applied| applied.index)
     }
 
-    /// Takes all commands of a batch; an error is one that cannot be read.
+    /// Applies each command of a batch and returns their results. The outer error means that a
+    /// command could not be decoded.
     fn take(&mut self, batch: &Batch) -> Result<Vec<Result<Outcome, Fault>>, Fault> {
         let mut ends = Vec::with_capacity(batch.commands.len());
         for stored in &batch.commands {
@@ -62,10 +61,11 @@ impl State {
 }
 
 impl Machine {
-    /// Starts from the latest snapshot in the file, and publishes it.
+    /// Loads and publishes the latest snapshot in the catalog file.
     ///
     /// # Errors
-    /// The inner one when the snapshot is there but this version cannot use it.
+    /// The outer error is a file error. The inner error means that this version cannot decode the
+    /// snapshot.
     pub(crate) fn load(
         file: Arc<File>,
         published: Arc<Published>,
@@ -84,10 +84,11 @@ impl Machine {
         Ok(Ok(Machine { file, published, state }))
     }
 
-    /// Takes an entry; an error is one that cannot be read, and stops the machine.
+    /// Applies one Raft log entry atomically. The outer error means that a command could not be
+    /// decoded, which stops the state machine.
     fn take(&mut self, entry: Entry) -> Result<Vec<Result<Outcome, Fault>>, Fault> {
         let id = entry.log_id;
-        // On a copy: an entry counts as a whole or not at all.
+        // Work on a copy, so that an entry is applied entirely or not at all.
         let mut next = self.state.clone();
         next.applied = Some(id);
         let ends = match entry.payload {
@@ -186,7 +187,8 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Writes down the catalog of one moment while the machine goes on.
+/// Builds a snapshot from a point-in-time copy of the catalog while the state machine keeps
+/// applying entries.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
     file: Arc<File>,
@@ -197,7 +199,7 @@ pub(crate) struct SnapshotBuilder {
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
         let (file, state) = (Arc::clone(&self.file), self.state.clone());
-        // A large catalog takes long to write; proposals shall not wait for it.
+        // Writing a large catalog is slow and must not block proposals.
         let task = tokio::task::spawn_blocking(move || write_snapshot(&file, &state));
         let built = task.await.map_err(|error| {
             StorageIOError::write_snapshot(None, AnyError::error(error.to_string()))
@@ -224,15 +226,15 @@ fn write_snapshot(file: &File, state: &State) -> Result<(SnapshotMeta, Vec<u8>),
         snapshot_id,
     };
     file.save_snapshot(&meta, state.catalog.level(), &bytes)?;
-    tracing::debug!(bytes = bytes.len(), took = ?begun.elapsed(), "the catalog has a new snapshot");
+    tracing::debug!(bytes = bytes.len(), took = ?begun.elapsed(), "saved a catalog snapshot");
     Ok((meta, bytes))
 }
 
-/// Encodes on a thread that gives way to others: it takes a processor for a second, which changes of the catalog and messages would
-/// wait for. No lock is held meanwhile.
+/// Encodes the catalog on a low-priority thread, holding no lock. Encoding can take a second of
+/// CPU, which would otherwise delay catalog changes and messages.
 fn encode_gently(catalog: &Catalog) -> Vec<u8> {
     let gently = || {
-        // Elsewhere a priority is that of the whole process.
+        // Only Linux has per-thread nice values; elsewhere this would affect the whole process.
         #[cfg(target_os = "linux")]
         lower_thread_priority();
         catalog.encode()
@@ -254,10 +256,11 @@ fn lower_thread_priority() {
     }
 }
 
-/// The reason given when the engine stopped and left none.
+/// Builds the fault reported when Raft stops with a fatal error and the state machine has recorded
+/// no more specific cause.
 pub(crate) fn stopped_without_reason(why: impl std::fmt::Display) -> Fault {
     Fault::new(
         FaultKind::Internal,
-        format!("the catalog has stopped: {why}; see the log, mend the cause and restart"),
+        format!("the catalog has stopped: {why}; see the log, fix the cause and restart"),
     )
 }

@@ -1,6 +1,5 @@
-//! The consensus engine's way to other brokers.
-//!
-//! Law: who cannot be reached is unreachable, also where somebody else answers at its address.
+//! openraft's network traits, implemented with peer RPCs. A peer counts as unreachable if it
+//! refuses the connection or a different broker responds at its address.
 
 use crate::cluster::Cluster;
 use crate::peers::{Answer, Ask, Part, Unsent};
@@ -19,20 +18,22 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause before one that cannot be reached is tried again: it is noticed by that who has ended, and who is back.
+/// Backoff between attempts to reach an unreachable peer. It is short because these attempts also
+/// detect that a broker has died or returned.
 const AGAIN: Duration = Duration::from_millis(150);
 
-/// Makes the way to each broker.
+/// Creates a Raft RPC client for each peer.
 #[derive(Debug, Clone)]
 pub(crate) struct Network(pub(crate) Arc<Cluster>);
 
-/// The way to one broker.
+/// Sends Raft RPCs to one peer.
 #[derive(Debug)]
 pub(crate) struct Way {
     cluster: Arc<Cluster>,
     to: u64,
     address: String,
-    /// Whether it was logged that it cannot be reached.
+    /// Whether the last RPC to this peer failed, so that only the first of a series of failures is
+    /// logged.
     is_told: bool,
 }
 
@@ -68,7 +69,7 @@ impl Way {
         };
         let was_told = std::mem::replace(&mut self.is_told, answer.is_err());
         if let (Err(why), true) = (&answer, replicates && !was_told) {
-            tracing::warn!(broker = self.to, %why, "the catalog cannot be sent to a broker");
+            tracing::warn!(broker = self.to, %why, "failed to replicate the catalog to a broker");
         }
         answer
     }

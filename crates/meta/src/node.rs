@@ -1,10 +1,10 @@
-//! The consensus node: one thread with a runtime of its own.
+//! Starts and runs the Raft node on a dedicated thread with its own runtime.
 //!
-//! Message traffic must not delay the consensus engine, nor its waits for the device delay
-//! messages; so they share nothing but queues. All proposals that wait while one is being written
-//! go into the next log entry together, and share its write.
+//! The thread shares only queues with the rest of the broker, so message traffic cannot delay Raft
+//! and Raft's fsyncs cannot delay messages. Proposals that arrive during a write are batched into
+//! the next log entry.
 //!
-//! Law: when the node reports ready, it has applied everything that was ever confirmed by then.
+//! Invariant: when the node reports ready, it has applied every entry committed until then.
 
 use crate::cluster::{Cluster, Heard, Post, fault};
 use crate::error::MetaError;
@@ -28,45 +28,54 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Proposals that may wait for the consensus thread, and go into one log entry.
+/// Capacity of the proposal queue, and the maximum number of proposals batched into one Raft log
+/// entry.
 pub(crate) const PROPOSALS_MAX: usize = 1024;
-/// Log entries that stay after a snapshot, for a peer that is a little behind: alone, and in a cluster.
+/// Raft log entries kept after a snapshot in standalone mode.
 const ENTRIES_KEPT: u64 = 100;
+/// Raft log entries kept after a snapshot in a cluster, so that a lagging follower needs no
+/// snapshot.
 const ENTRIES_KEPT_CLUSTER: u64 = 10_000;
-/// How long the node may take to lead; alone it needs a few writes to the device.
+/// How long a standalone node may take to elect itself, which needs only a few disk writes.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between two looks at who is there to form a cluster with, and how long one may take to answer.
+/// Interval between polls of other brokers while creating, joining or rejoining a cluster.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
+/// Timeout of an `Identify` RPC to a seed node or a silent leader.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
-/// A leader says so each 250 ms. The engine grants it the longest election timeout as a lease, and waits for another timeout
-/// after that: so one that was not heard of for 1.2 to 1.8 s is none any more.
+/// Raft heartbeat interval.
 const HEARTBEAT_MS: u64 = 250;
+/// Minimum and maximum election timeout. openraft waits for the leader lease (the maximum) plus one
+/// election timeout, so a silent leader is replaced after 1.2 to 1.8 s.
 const ELECTION_MS: (u64, u64) = (500, 700);
-/// Bytes of a snapshot that travel at a time.
+/// Bytes per InstallSnapshot RPC.
 const SNAPSHOT_PART: u64 = 1 << 20;
-/// How long a part may take: with the last one the whole catalog is read and synced.
+/// Timeout of one InstallSnapshot RPC. The last chunk includes decoding and syncing the whole
+/// catalog.
 const SNAPSHOT_PART_MS: u64 = 30_000;
-/// Voters stand for a leader that has ended one after the other, so far apart.
+/// Delay between successive voters' early elections after the leader dies, to avoid split votes.
 const STAND_APART: Duration = Duration::from_millis(75);
-/// Two looks at a leader that is silent are so far apart, and the second one decides.
+/// Interval between the two probes of a silent leader. An early election starts if the second
+/// connection is refused.
 const PROBES_APART: Duration = Duration::from_millis(300);
-/// A new file is for this node.
+/// Node id stored in a new catalog file in standalone mode.
 const FIRST_NODE: u64 = NodeId::ALONE.0;
 
-/// What the node is asked.
+/// A request to the Raft thread.
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// Put this command in order and apply it.
-    Propose { command: serde_json::Value, reply: oneshot::Sender<Result<Outcome, Fault>> },
-    /// Stop.
+    /// Commit and apply an encoded catalog command.
+    Propose {
+        command: serde_json::Value,
+        reply: oneshot::Sender<Result<Outcome, Fault>>,
+    },
     Close,
 }
 
-/// Something else to do on its thread.
+/// Work other than a proposal that runs on the Raft thread.
 pub(crate) type Task = Box<dyn FnOnce(Arc<Cluster>) -> Pending<()> + Send>;
 
-/// Runs the node until it is asked to close or nobody can ask any more. To be called on a thread
-/// of its own. `alive` is dropped when every file is closed.
+/// Runs the Raft node until it is closed or all handles are dropped. Must be called on a dedicated
+/// thread. Drops `alive` after closing all files.
 pub(crate) fn run(
     (options, cluster): (&MetaOptions, Option<ClusterOptions>),
     published: &Arc<Published>,
@@ -86,15 +95,16 @@ pub(crate) fn run(
     runtime.spawn(work(Arc::clone(&cluster), tasks));
     runtime.block_on(serve(&cluster, requests));
     drop(cluster);
-    // Ends every task, waits for a snapshot that is being written, and with the last task the
-    // file is closed and its lock let go.
+    // Dropping the runtime cancels all tasks and waits for any snapshot write. The last task closes
+    // and unlocks the file.
     drop(runtime);
     drop(alive);
 }
 
 type Started = (tokio::runtime::Runtime, Arc<Cluster>);
 
-/// `None` when nobody waits for it any more.
+/// Opens the catalog file and starts Raft. Returns `None` if the caller stopped waiting for
+/// startup.
 fn start(
     (options, options_cluster): (&MetaOptions, Option<ClusterOptions>),
     published: &Arc<Published>,
@@ -114,8 +124,8 @@ fn start(
     let identity = file.identity().map_err(read)?;
     if options_cluster.is_none() && identity.cluster.is_some() {
         return Err(not_started(
-            "it belongs to a broker of a cluster; start it with --mode cluster and the address that the \
-             others know (--raft-addr)"
+            "it belongs to a broker of a cluster; start it with --mode cluster and the Raft \
+             address that the other brokers know (--raft-addr)"
                 .to_owned(),
         ));
     }
@@ -159,7 +169,7 @@ fn start(
     }
 }
 
-/// Brings up the engine.
+/// Creates the openraft instance and registers it with `cluster`.
 async fn engine(
     config: Config,
     cluster: &Arc<Cluster>,
@@ -173,7 +183,7 @@ async fn engine(
     Ok(raft)
 }
 
-/// Brings up the engine of a node that is alone, and makes it lead.
+/// Starts Raft in standalone mode and waits until this node is the leader and has applied its log.
 pub(crate) async fn lead(
     options: &MetaOptions,
     cluster: &Arc<Cluster>,
@@ -183,7 +193,7 @@ pub(crate) async fn lead(
     let raft = engine(config(options), cluster, log, machine).await?;
     let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     if initialised {
-        // Nothing to wait for: there is nobody else who could lead.
+        // Elect immediately, since there is no other candidate.
         raft.trigger().elect().await.map_err(|error| error.to_string())?;
     } else {
         let alone = BTreeMap::from([(cluster.node, BasicNode::default())]);
@@ -193,13 +203,14 @@ pub(crate) async fn lead(
         .current_leader(cluster.node, "to lead")
         .await
         .map_err(|error| error.to_string())?;
-    // An entry of this term confirms all that came before, and it is applied after them.
+    // Committing an entry in this term commits and applies all earlier entries.
     let nothing = Batch { commands: Vec::new() };
     raft.client_write(nothing).await.map_err(|error| error.to_string())?;
     Ok(raft)
 }
 
-/// Brings up the engine of a node that is one of a cluster, and waits until it knows what that has agreed upon.
+/// Starts Raft as a cluster member, creating or joining the cluster if necessary, and waits until
+/// this node has caught up with the leader.
 async fn meet(
     options: &MetaOptions,
     of: ClusterOptions,
@@ -230,7 +241,8 @@ async fn meet(
     };
     let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     if initialised {
-        // One that was alone until now is the first of a cluster, with all that it has.
+        // A formerly standalone node becomes the first member of a new cluster and keeps its
+        // catalog.
         let new = Identity { cluster: Some(new_cluster), ..Identity::default() };
         cluster.join(new).map_err(|fault| fault.message)?;
     } else {
@@ -256,8 +268,8 @@ fn votes_alone(cluster: &Cluster, raft: &Raft) -> bool {
     raft.metrics().borrow().membership_config.voter_ids().all(|voter| voter == cluster.node)
 }
 
-/// Stands for election as soon as the others will vote, where the leader refuses connections: the engine would wait as long again,
-/// as it must for one that is only slow.
+/// Starts an election early when the leader's address refuses connections. openraft cannot tell a
+/// dead leader from a slow one and would wait about twice as long.
 async fn succeed(cluster: Arc<Cluster>, raft: Raft) {
     let mut led = cluster.led.subscribe();
     loop {
@@ -266,7 +278,8 @@ async fn succeed(cluster: Arc<Cluster>, raft: Raft) {
             return;
         }
         let voters = known.membership_config.voter_ids();
-        // Of two candidates in one term the engine prefers the greater number, so that one comes later.
+        // Within one term openraft prefers the candidate with the higher node id, so that one
+        // starts later.
         let turn = voters
             .filter(|it| Some(*it) != known.current_leader)
             .zip(1..)
@@ -292,17 +305,18 @@ async fn succeed(cluster: Arc<Cluster>, raft: Raft) {
         {
             continue;
         }
-        // An engine that has stopped has said why.
+        // An error means that Raft has stopped, which is already logged.
         let _ = raft.trigger().elect().await;
         let elected = raft.wait(Some(STAND_APART)).current_leader(cluster.node, "to lead").await;
         if elected.is_ok() && had_ended {
-            // It has refused for so long already, and need not be watched for as long again.
+            // Count the two refused probes, so that detecting the old leader's failure does not
+            // start from zero.
             cluster.heard().insert(*leader, Heard { at: since, refused: 2 });
         }
     }
 }
 
-/// Founds a cluster, or waits until this node belongs to one.
+/// Creates or joins a cluster, and returns once this node's Raft state is initialized.
 async fn form(
     cluster: &Arc<Cluster>,
     raft: &Raft,
@@ -325,10 +339,10 @@ async fn form(
             ..Identity::default()
         };
         if belongs_to.is_some() || asked {
-            tell("its cluster has not sent the catalog yet".to_owned());
+            tell("waiting for the cluster's leader to replicate the catalog".to_owned());
         } else if waits {
             tell(format!(
-                "waits to be added to a cluster: danube ctl cluster add-node --node-addr {}",
+                "waiting to be added to a cluster: danube ctl cluster add-node --node-addr {}",
                 cluster.address
             ));
         } else if cluster.seeds.is_empty() {
@@ -367,14 +381,15 @@ async fn form(
                 }),
             }
         }
-        // Whoever takes this node in is heard at once.
+        // Wake up as soon as a leader replicates to this node.
         let taken_in = metrics.wait_for(|now| now.last_log_index.is_some());
         let _ = timeout(LOOK_PAUSE, taken_in).await;
     }
     Ok(())
 }
 
-/// Tells the others where this node is now, if that is not where they look for it.
+/// Updates this node's address in the Raft membership if it has changed, retrying until a leader
+/// accepts it.
 async fn announce(cluster: &Arc<Cluster>, raft: &Raft, tell: &mut impl FnMut(String)) {
     let mut metrics = raft.metrics();
     loop {
@@ -401,7 +416,10 @@ async fn announce(cluster: &Arc<Cluster>, raft: &Raft, tell: &mut impl FnMut(Str
                 return;
             }
         }
-        tell("its address has changed, and no leader of its cluster answers yet".to_owned());
+        tell(
+            "this broker's address has changed; waiting for a leader to record the new one"
+                .to_owned(),
+        );
         let led = metrics.wait_for(|now| now.current_leader.is_some());
         let _ = timeout(LOOK_PAUSE, led).await;
     }
@@ -412,21 +430,21 @@ fn config(options: &MetaOptions) -> Config {
         cluster_name: "danube".to_owned(),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every),
         max_in_snapshot_log_to_keep: ENTRIES_KEPT.min(options.snapshot_every),
-        // Alone there is nobody to send heartbeats to and nobody to stand against, so an idle
-        // broker need not wake up for either.
+        // A standalone node needs no heartbeats or elections, so an idle broker need not wake up.
         enable_tick: false,
         ..Config::default()
     }
 }
 
-/// Does what is asked beside proposals, each thing by itself.
+/// Spawns each queued cluster task, so that tasks run concurrently with each other and with
+/// proposals.
 async fn work(cluster: Arc<Cluster>, mut tasks: mpsc::Receiver<Task>) {
     while let Some(task) = tasks.recv().await {
         tokio::spawn(task(Arc::clone(&cluster)));
     }
 }
 
-/// Serves requests until it is asked to close or nobody is left to ask.
+/// Commits queued proposals in batches until the node is closed or all handles are dropped.
 async fn serve(cluster: &Arc<Cluster>, mut requests: mpsc::Receiver<Request>) {
     let mut waiting = Vec::new();
     let mut closing = false;
@@ -445,16 +463,16 @@ async fn serve(cluster: &Arc<Cluster>, mut requests: mpsc::Receiver<Request>) {
             write(cluster, commands, replies).await;
         }
     }
-    // Proposals that are still in the queue are dropped with it, and hear that we shut down.
+    // Dropping the queue fails the remaining proposals with a "closing" error.
     drop(requests);
     if let Ok(raft) = cluster.raft()
         && let Err(error) = raft.shutdown().await
     {
-        tracing::error!(%error, "the consensus engine ended badly");
+        tracing::error!(%error, "Raft did not shut down cleanly");
     }
 }
 
-/// Puts a batch of commands in order and tells everybody how theirs ended.
+/// Commits a batch of commands and sends each proposer its result.
 async fn write(
     cluster: &Cluster,
     commands: Vec<serde_json::Value>,
@@ -462,16 +480,16 @@ async fn write(
 ) {
     let written = tokio::select! {
         written = cluster.write(Batch { commands }) => written,
-        // Without a quorum it would never end.
+        // Without a quorum the write would block shutdown forever.
         () = cluster.published.closing(), if !cluster.address.is_empty() => {
-            Err(Fault::retry("the catalog is closing; the change may still happen, so look at another broker"))
+            Err(Fault::retry("the catalog is closing; the change may still happen, so check on another broker"))
         }
     };
     match written {
         Ok(written) => {
-            debug_assert_eq!(written.ends.len(), replies.len(), "one end for each command");
+            debug_assert_eq!(written.ends.len(), replies.len(), "one result per command");
             for (reply, end) in replies.into_iter().zip(written.ends) {
-                // Who no longer waits need not be told.
+                // The proposer may have timed out.
                 let _ = reply.send(end);
             }
         }

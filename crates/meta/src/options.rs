@@ -7,50 +7,52 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Where the catalog is and how it is kept.
+/// Storage options of the replicated catalog.
 #[derive(Debug, Clone)]
 pub struct MetaOptions {
-    /// The directory of its files; made if missing. No other process may use it.
+    /// Directory of the catalog's files, created if missing. No other process may use it.
     pub dir: PathBuf,
-    /// A snapshot is taken each time the log has grown by this many entries.
+    /// Number of Raft log entries between snapshots.
     pub snapshot_every: u64,
 }
 
 impl MetaOptions {
-    /// The catalog in `dir`, with a snapshot each 1000 entries.
+    /// Returns options for a catalog in `dir` with a snapshot every 1000 entries.
     pub fn new(dir: impl Into<PathBuf>) -> MetaOptions {
         MetaOptions { dir: dir.into(), snapshot_every: 1000 }
     }
 }
 
-/// How a broker is one of a cluster.
+/// Options for running the catalog as a member of a Raft cluster.
 pub struct ClusterOptions {
-    /// Its number, if its directory has none yet: one that nobody else has.
+    /// Node id to use if the catalog directory has none yet. Must be unique in the cluster.
     pub new_node: NodeId,
-    /// The name of the cluster, if this broker founds one.
+    /// Cluster name to use if this broker creates the cluster.
     pub new_cluster: String,
-    /// Where the others reach it.
+    /// This broker's advertised Raft address.
     pub address: String,
-    /// The addresses of the brokers that form the cluster together, with its own.
+    /// Raft addresses of the brokers that bootstrap the cluster together, including this one.
     pub seeds: Vec<String>,
-    /// Whether a person says that they are all that is left of the cluster.
+    /// Whether the operator has declared `seeds` to be the only surviving brokers, which forces
+    /// recovery from a lost quorum.
     pub recovers: bool,
-    /// Whether it waits until somebody adds it to a cluster.
+    /// Whether to wait for an operator to add this broker to a cluster, instead of creating or
+    /// joining one.
     pub waits: bool,
-    /// The way to the others.
     pub peers: Arc<dyn Peers>,
-    /// Takes in what the others ask, on the thread of the consensus engine, for as long as that runs.
+    /// Starts the server that passes incoming peer RPCs to the given handler. It runs on the Raft
+    /// thread until the catalog closes.
     pub serve: Box<dyn FnOnce(Post) -> Pending<()> + Send>,
-    /// Hears what it waits for, while it does not know what the others have agreed upon.
+    /// Called during startup whenever the reason why this broker is waiting for the cluster
+    /// changes.
     pub tell: Box<dyn FnMut(Waiting) + Send>,
 }
 
-/// A broker that cannot start yet.
+/// Status of a broker whose startup is waiting for the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting {
-    /// The broker.
     pub node: NodeId,
-    /// What it waits for, in words.
+    /// Human-readable description of what the broker is waiting for.
     pub what: String,
 }
 

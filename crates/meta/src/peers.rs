@@ -1,11 +1,12 @@
-//! What brokers ask each other about the catalog, and how that travels.
+//! Messages and encoding of the Raft and catalog RPCs between brokers.
 //!
-//! A letter is one JSON document, behind its length, and for a part of a snapshot the bytes of that after it. How
-//! letters get to another broker is the business of whoever opens the catalog ([`Peers`]); who takes them in hands them
-//! to [`Post`](crate::Post).
+//! A message is a length-prefixed JSON document, followed by raw bytes for a snapshot chunk. The
+//! caller supplies the [`PeerTransport`] and passes incoming requests to
+//! [`PeerRpcHandler`](crate::PeerRpcHandler). Brokers of different versions exchange this JSON, so
+//! its keys and tags must not change.
 //!
-//! Law: a letter names its cluster and the broker that it is for, so that a machine which was wiped, or belongs to
-//! somebody else, never answers for another one.
+//! Invariant: a request names its cluster and target node, so a wiped machine or a broker of
+//! another cluster never responds in place of the intended peer.
 
 use crate::types::{Batch, Types};
 use danube_catalog::change::Outcome;
@@ -16,71 +17,76 @@ use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::pin::Pin;
 
-/// Something that is under way.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The way to other brokers.
+/// Transport that carries encoded Raft and catalog RPCs to other brokers.
 pub trait Peers: Send + Sync + 'static {
-    /// Has the broker at `address` answer `letter`.
+    /// Sends an encoded request to the broker at `address` and returns its encoded response.
     fn send(&self, address: &str, letter: Vec<u8>) -> Pending<Result<Vec<u8>, Unsent>>;
 }
 
-/// Why there is no answer.
+/// A peer RPC that failed without a usable response.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{why}")]
 pub struct Unsent {
-    /// Whether the broker cannot have got the letter, because nobody takes connections there.
+    /// Whether the connection was refused. If so, the peer did not receive the request and a retry
+    /// is safe.
     pub is_refused: bool,
-    /// What went wrong.
     pub why: String,
 }
 
-/// The bytes before the document: its length.
+/// Size of the little-endian length prefix before the JSON document of a peer RPC.
 const LEN_BYTES: usize = 4;
 
-/// What is asked, by whom, of whom.
+/// A peer RPC together with its sender and intended recipient.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Letter {
-    /// The sender's cluster, if it belongs to one.
+    /// Name of the sender's cluster, if it belongs to one.
     pub cluster: Option<String>,
     pub from: u64,
-    /// `None` asks whoever is there.
+    /// Node id of the intended recipient. `None` accepts any broker at the address.
     pub to: Option<u64>,
+    #[serde(rename = "ask")]
     pub ask: Ask,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Ask {
-    /// Who are you? Answered with [`Who`].
+    /// Asks any broker for its [`NodeInfo`].
+    #[serde(rename = "who")]
     Who,
-    /// For the consensus engine.
+    /// Raft RequestVote.
     Vote(VoteRequest<u64>),
-    /// For the consensus engine.
+    /// Raft AppendEntries.
     Append(Box<AppendEntriesRequest<Types>>),
-    /// For the consensus engine; the bytes follow the document.
+    /// Raft InstallSnapshot. The chunk's bytes follow the JSON document.
     Snapshot(Box<Part>),
-    /// Of the leader: put these commands in order. Answered with [`Written`].
+    /// Asks the leader to commit a batch of commands. The response is a [`CommittedBatch`].
     Propose(Batch),
-    /// Of the leader: how far has the catalog come? Answered with an index.
+    /// Asks the leader for the log index that a linearizable read must wait for.
+    #[serde(rename = "latest")]
     Latest,
-    /// Of the leader: for how long will I not be given up? Answered with milliseconds, and the index to be applied first.
+    /// Asks the leader for a liveness lease. The response is its duration in milliseconds and the
+    /// log index to apply before relying on it.
     Lease,
-    /// Of the leader: who belongs to the cluster, and how do they do? Answered with [`Member`](crate::Member)s.
+    /// Asks the leader for the [`RaftMember`](crate::RaftMember) list.
     Members,
-    /// Of the leader: change who belongs to the cluster.
+    /// Asks the leader to add, promote or remove a member.
+    #[serde(rename = "enrol")]
     Enrol(Enrol),
 }
 
 impl Ask {
-    /// Whether only members are asked this: who belongs to no cluster belongs to one from then on.
+    /// Returns whether this is a Raft protocol RPC. Only members receive these, so a broker without
+    /// a cluster joins the sender's.
     pub(crate) fn is_for_members(&self) -> bool {
         matches!(self, Ask::Vote(_) | Ask::Append(_) | Ask::Snapshot(_))
     }
 }
 
-/// A part of a snapshot, without its bytes.
+/// Header of an InstallSnapshot RPC. The snapshot bytes are sent after it.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Part {
@@ -90,78 +96,76 @@ pub(crate) struct Part {
     pub done: bool,
 }
 
-/// What a broker says of itself.
+/// A broker's node id, cluster and seed list, returned by the `Identify` RPC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Who {
     pub node: u64,
-    /// The cluster that it belongs to, or has begun to.
+    /// Name of the cluster that the broker belongs to or is joining.
     pub cluster: Option<String>,
-    /// The addresses that it was told to form a cluster with.
+    /// The seed addresses that the broker was started with.
     pub seeds: Vec<String>,
 }
 
-/// Commands that are in order, and applied by the leader.
+/// The leader's response after committing and applying a batch of commands.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Written {
-    /// The index of their log entry.
+    /// Raft log index of the entry that holds the batch.
     pub index: u64,
+    #[serde(rename = "ends")]
     pub ends: Vec<Result<Outcome, Fault>>,
 }
 
-/// A change of who belongs to the cluster.
+/// A change to the Raft cluster's membership.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Enrol {
-    /// A broker joins, without a vote. One that is there already has this address from now on.
+    /// Adds a broker as a learner, or updates the address of an existing member.
     Add {
-        /// The broker.
         node: u64,
-        /// Where others reach it.
+        /// The broker's advertised Raft address.
         address: String,
     },
-    /// It gets a vote, once it has caught up.
+    /// Promotes a learner to voter. The learner must have caught up with the leader.
     Promote {
-        /// The broker.
         node: u64,
-        /// How many votes there may be.
+        /// The promotion is rejected if the cluster already has this many voters.
         voters_max: usize,
     },
-    /// It belongs to the cluster no more.
-    Remove {
-        /// The broker.
-        node: u64,
-    },
+    /// Removes a voter or learner from the cluster.
+    Remove { node: u64 },
 }
 
-/// Why something that was asked was not done.
+/// Why a broker rejected a peer RPC.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Refusal {
-    /// Another broker has this address now, or one of another cluster.
+    /// The receiver is not the intended node, or belongs to another cluster.
+    #[serde(rename = "stranger")]
     Stranger(String),
-    /// Somebody else leads, and nothing was done.
+    /// The receiver is not the Raft leader and did not execute the request.
     NotLeader,
-    /// It cannot be done.
+    /// The request failed with an error to pass on to the caller.
     Fault(Fault),
 }
 
 pub(crate) type Answer<T> = Result<T, Refusal>;
 
-/// The bytes of a document with what follows it.
+/// Encodes a peer RPC message: the length of the JSON, the JSON of `document`, then the raw
+/// `payload`.
 pub(crate) fn pack(document: &impl Serialize, rest: &[u8]) -> Vec<u8> {
-    let json = serde_json::to_vec(document).expect("plain data with text keys is JSON");
+    let json = serde_json::to_vec(document).expect("a peer RPC serializes to JSON");
     let len = u32::try_from(json.len()).expect("a document is far below 4 GiB");
     [&len.to_le_bytes()[..], &json, rest].concat()
 }
 
-/// Reads what [`pack`] made.
+/// Decodes a peer RPC message into its JSON document and trailing payload.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Fails if the message is truncated or its JSON is invalid.
 pub(crate) fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), String> {
-    let cut = || "it is cut off".to_owned();
+    let cut = || "the message is truncated".to_owned();
     let (len, rest) = bytes.split_first_chunk::<LEN_BYTES>().ok_or_else(cut)?;
     let (json, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(cut)?;
     let document = serde_json::from_slice(json).map_err(|error| error.to_string())?;

@@ -1,6 +1,7 @@
-//! What the consensus thread shows to everybody else.
+//! The catalog view and change notifications that the Raft thread publishes to the rest of the
+//! broker.
 //!
-//! Law: who is told of a revision finds it in the view.
+//! Invariant: the view is updated before watchers are notified of a revision.
 
 use crate::types::EngineMetrics;
 use danube_catalog::Catalog;
@@ -10,15 +11,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use tokio::sync::watch;
 
-/// The applied catalog, its revision, and the reason why applying stopped, if it did.
+/// State that the Raft thread shares with readers: the applied catalog, change notifications, and
+/// any fatal error.
 #[derive(Debug)]
 pub(crate) struct Published {
     view: RwLock<Arc<Catalog>>,
-    /// The last revision that brokers have to act upon.
+    /// Log index of the last catalog change that brokers must act on.
     revision: watch::Sender<u64>,
-    /// The number that the next topic gets.
+    /// The id that the next created topic will get.
     next_topic: watch::Sender<TopicId>,
-    /// How often it changed who may do what.
+    /// Count of changes to the authorization settings.
     security: watch::Sender<u64>,
     is_closing: watch::Sender<bool>,
     stopped: OnceLock<Fault>,
@@ -26,30 +28,29 @@ pub(crate) struct Published {
     snapshot_bytes: AtomicU64,
 }
 
-/// What the consensus engine tells of itself.
+/// Source of the Raft statistics in [`MetaStats`].
 #[derive(Debug)]
 struct Engine {
     metrics: watch::Receiver<EngineMetrics>,
-    /// The term before this start.
+    /// The Raft term when this process started.
     term_before: u64,
 }
 
-/// How the consensus stands.
+/// Raft statistics of this broker's catalog replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MetaStats {
-    /// The current term; it grows with each election.
+    /// The current Raft term.
     pub term: u64,
-    /// Elections since this process started.
+    /// Number of Raft terms begun since this process started.
     pub elections: u64,
-    /// Index of the last entry of the log here.
+    /// Index of the last entry in the local Raft log.
     pub last_log_index: u64,
-    /// Index of the last entry that the catalog here has.
+    /// Index of the last Raft log entry applied to the local catalog.
     pub applied_index: u64,
-    /// Bytes of the latest snapshot; 0 while there is none.
+    /// Size of the latest catalog snapshot in bytes, or 0 if there is none.
     pub snapshot_bytes: u64,
-    /// Whether this node leads.
     pub leads: bool,
-    /// Who does, if anybody is known to.
+    /// The current Raft leader, if known.
     pub leader: Option<NodeId>,
 }
 
@@ -68,7 +69,7 @@ impl Published {
     }
 
     pub(crate) fn view(&self) -> Arc<Catalog> {
-        // Nothing can go wrong halfway while it is held, so a poisoned lock has a whole value.
+        // No update can panic halfway, so a poisoned lock still holds a valid value.
         Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -84,8 +85,8 @@ impl Published {
         self.security.subscribe()
     }
 
-    /// Shows `catalog`, which is that of log index `revision`; tells of it where brokers have to act
-    /// upon it.
+    /// Publishes `catalog`, applied up to log index `revision`, as the current view. Revision
+    /// watchers are notified only if `needs_action` is set.
     pub(crate) fn publish(&self, catalog: &Catalog, revision: u64, is_followed: bool) {
         let shown = Arc::new(catalog.clone());
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = shown;
@@ -98,7 +99,8 @@ impl Published {
         }
     }
 
-    /// Keeps the first reason why applying stopped; what follows are its consequences.
+    /// Records and logs the fatal error that stopped the catalog. Only the first is kept, since
+    /// later ones are its consequences.
     pub(crate) fn stop(&self, reason: Fault) {
         self.stopped.get_or_init(|| {
             tracing::error!("{}", reason.message);
@@ -106,22 +108,22 @@ impl Published {
         });
     }
 
-    /// Says that the catalog is about to be closed.
+    /// Signals that the catalog is closing.
     pub(crate) fn close(&self) {
         self.is_closing.send_replace(true);
     }
 
-    /// Waits until it is.
+    /// Waits until the catalog starts closing.
     pub(crate) async fn closing(&self) {
         let _ = self.is_closing.subscribe().wait_for(|is_closing| *is_closing).await;
     }
 
-    /// Where the engine's own figures come from, from now on.
+    /// Sets the Raft metrics from which [`MetaStats`] are computed.
     pub(crate) fn follow(&self, metrics: watch::Receiver<EngineMetrics>, term_before: u64) {
         let _ = self.engine.set(Engine { metrics, term_before });
     }
 
-    /// Notes how long the latest snapshot is.
+    /// Records the size of the latest snapshot for statistics.
     pub(crate) fn snapshot_len(&self, bytes: usize) {
         self.snapshot_bytes.store(bytes as u64, Relaxed);
     }

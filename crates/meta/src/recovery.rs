@@ -1,11 +1,13 @@
-//! Going on with fewer voters than a majority, because a person says that the others are gone for good.
+//! Forced recovery from a lost quorum, after an operator has declared the other voters permanently
+//! gone.
 //!
-//! Each broker that is left adds the same change to its own log, before its engine runs: those who were named have a vote, the
-//! others have none. Then the one with the longest log is elected as ever. The cluster gets another name, so that no letter of a
-//! broker counts that was not told. What this leaves to others: the brokers that are gone, which are given up like any
-//! that is silent.
+//! Before Raft starts, each survivor appends the same membership entry to its own log, making the
+//! survivors the only voters. A normal election then picks the longest log. The cluster is renamed
+//! so that RPCs from the excluded brokers are rejected; those brokers are later declared dead like
+//! any silent one.
 //!
-//! Law: no vote is taken from a broker that answers, and a list that is given at every start is followed once.
+//! Invariant: recovery is refused if an excluded broker responds, and the same survivor list is
+//! applied only once, however often it is given.
 
 use crate::cluster::Cluster;
 use crate::file::{File, FileError, Identity};
@@ -16,20 +18,23 @@ use openraft::{BasicNode, EntryPayload, Membership};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a broker that is said to be gone may take to answer.
+/// How long recovery waits for a response from a broker that the operator declared gone.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The change is so many terms after the entry before it, so that no other broker has a real entry with its id.
+/// Terms to skip for the forced membership entry, so that its log id cannot match a real entry on
+/// another broker.
 const TERMS_APART: u64 = 1 << 20;
 
 type Members = Membership<u64, BasicNode>;
 
-/// Leaves the votes to the brokers at the addresses `named`, unless they are a majority anyway.
+/// Makes the brokers at the `survivors` addresses the only voters, unless they already form a
+/// quorum or this list was applied before.
 pub(crate) async fn recover(
     cluster: &Cluster,
     file: &File,
     named: &[String],
 ) -> Result<(), String> {
-    let failed = |error: FileError| format!("the catalog's file: {error}");
+    let failed =
+        |error: FileError| format!("failed to access the catalog file during recovery: {error}");
     let named: BTreeSet<String> = named.iter().cloned().collect();
     let before = cluster.identity().clone();
     if before.recovered == named {
@@ -44,7 +49,10 @@ pub(crate) async fn recover(
         check_gone(cluster, &members, &voters).await?;
         let name = format!("{:?} {voters:?}", before.cluster);
         identity.cluster = Some(format!("{:016x}", fnv1a_64(FNV_OFFSET_BASIS, name.as_bytes())));
-        tracing::warn!(?voters, "the recovery file takes the vote from all other brokers");
+        tracing::warn!(
+            ?voters,
+            "forced recovery: the brokers in the recovery file are now the only voters"
+        );
         let nodes: BTreeMap<_, _> = members.nodes().map(|(node, at)| (*node, at.clone())).collect();
         let mut log_id = LogId { index: last.index + 1, ..last };
         log_id.leader_id.term += TERMS_APART;
@@ -58,7 +66,7 @@ pub(crate) async fn recover(
     Ok(())
 }
 
-/// The end of the log, and who belongs to the cluster there.
+/// Returns the last Raft log id and the membership in effect at that entry.
 fn last_known(file: &File) -> Result<Option<(LogId, Members)>, FileError> {
     let snapshot = file.snapshot_meta()?.unwrap_or_default();
     let mut known =
@@ -72,7 +80,8 @@ fn last_known(file: &File) -> Result<Option<(LogId, Members)>, FileError> {
     Ok(known)
 }
 
-/// The brokers at the addresses `named`; `None` where they can decide as it is.
+/// Resolves the `survivors` addresses to the new voter set. Returns `None` if they already form a
+/// quorum.
 fn voters(
     (me, address): (u64, &str),
     members: &Members,
@@ -90,14 +99,15 @@ fn voters(
     if let Some(unknown) = named.iter().find(|seed| at(seed).is_none()) {
         let known: Vec<&str> = members.nodes().map(|(_, at)| &*at.addr).collect();
         return Err(format!(
-            "the recovery file names {unknown}, and its cluster has brokers at {}; name those that are left, and \
-             start new ones afterwards",
+            "the recovery file names {unknown}, but the cluster's members are at {}; list \
+             only surviving members, and add new brokers afterwards",
             known.join(", ")
         ));
     }
     if !named.contains(address) || members.get_node(&me).is_none() {
         return Err(format!(
-            "the recovery file leaves no vote to this broker, which is at {address}; name every broker that is left"
+            "the recovery file does not list this broker ({address}) as a member; list every \
+             surviving broker"
         ));
     }
     Ok(Some(voters))
@@ -112,8 +122,8 @@ async fn check_gone(
         let asked = cluster.ask::<Who>((Some(*node), &at.addr), Ask::Who, &[]);
         if let Ok(Ok(Ok(_))) = tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
             return Err(format!(
-                "the recovery file takes broker {node} for gone, and it answers at {}; name it too, or stop it for \
-                 good. Nothing was changed",
+                "the recovery file omits broker {node}, but it responds at {}; add it to the \
+                 file or stop it permanently. Nothing was changed",
                 at.addr
             ));
         }
@@ -135,8 +145,12 @@ mod tests {
         };
         assert_eq!(of(&["a"]), Ok(Some([1].into())));
         assert_eq!(of(&["a", "learner"]), Ok(Some([1, 4].into())));
-        assert_eq!(of(&["a", "b", "replaced"]), Ok(None), "as an exported file has them");
+        assert_eq!(
+            of(&["a", "b", "replaced"]),
+            Ok(None),
+            "an exported recovery file lists a quorum"
+        );
         assert!(of(&["a", "new"]).unwrap_err().contains("names new"));
-        assert!(of(&["b"]).unwrap_err().contains("no vote to this broker"));
+        assert!(of(&["b"]).unwrap_err().contains("does not list this broker"));
     }
 }

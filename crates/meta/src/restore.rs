@@ -1,6 +1,7 @@
-//! A catalog that comes from elsewhere, as the first one of a new directory.
+//! Initializes a new catalog directory from a restored catalog.
 //!
-//! Law: where there is a catalog, it stays. The new log begins behind this one, so whoever joins later is sent it.
+//! The catalog is stored as a snapshot and the Raft log starts after it, so brokers that join later
+//! receive the snapshot. An existing catalog is never overwritten.
 
 use crate::error::MetaError;
 use crate::file::{FILE, File};
@@ -11,14 +12,14 @@ use openraft::{BasicNode, CommittedLeaderId};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Has a broker that begins in `dir` be `node`, and begin with `catalog`. It alone has a vote; other brokers that the catalog
-/// knows belong to its cluster, and are given up as nothing is heard of them.
+/// Creates a catalog file in `dir` that holds `catalog`, with `node` as the only voter. Other
+/// brokers in the catalog become learners, and are declared dead if they stay silent.
 ///
 /// # Errors
-/// There is a catalog already, or the directory cannot be written.
+/// Fails if `dir` already holds a catalog or cannot be written.
 pub fn restore(dir: &Path, catalog: &Catalog, NodeId(node): NodeId) -> Result<(), MetaError> {
     if dir.join(FILE).exists() {
-        let why = "there is a catalog already".to_owned();
+        let why = "a catalog already exists in this directory".to_owned();
         return Err(MetaError::NotStarted { dir: dir.to_path_buf(), why });
     }
     let file = File::open(dir, node)?;

@@ -11,15 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long startup waits for the vote. An orchestrator may restart another broker as soon as this
-/// one is ready, and the quorum may then depend on it.
+/// How long startup waits for promotion to voter. An orchestrator may restart another broker as
+/// soon as this one is ready, and the quorum may then depend on it.
 const STARTUP_WAIT: Duration = Duration::from_secs(10);
-/// Backoff while this node catches up, or another membership change is in progress.
+/// Backoff between promotion requests while this node catches up or another membership change is in
+/// progress.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Backoff after a refusal, or after no seed address turned out to be this node's.
+/// Backoff after a promotion was rejected, or after no seed address turned out to be this node's.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Requests the vote now if one is vacant, and again whenever one becomes vacant.
+/// Requests promotion to voter now, and again later, whenever the cluster has fewer voters than
+/// seed nodes.
 pub(crate) async fn start(cluster: &Arc<Cluster>, raft: &Raft) {
     let mut metrics = raft.metrics();
     if has_vacancy(cluster, &metrics.borrow()) {

@@ -1,4 +1,4 @@
-//! Tests of the whole: what is confirmed stays, whatever happens to process and files.
+//! Tests that committed catalog changes survive restarts, crashes and snapshots.
 
 mod cluster;
 mod damage;
@@ -43,7 +43,7 @@ async fn open(dir: &Path) -> Meta {
     Meta::open(MetaOptions::new(dir)).await.expect("the catalog opens")
 }
 
-/// Makes topics `first .. end` and returns the catalog after that.
+/// Creates the topics numbered `first..end` and returns the resulting catalog.
 async fn fill(meta: &Meta, first: u32, end: u32) -> Catalog {
     for at in first..end {
         let outcome = meta.propose(create(&format!("/default/t{at}")), WallMs(u64::from(at))).await;
@@ -52,7 +52,7 @@ async fn fill(meta: &Meta, first: u32, end: u32) -> Catalog {
     meta.view().as_ref().clone()
 }
 
-/// The engine without the thread around it, for what only the engine can be asked.
+/// Starts a standalone Raft instance without its thread, for tests that call openraft directly.
 async fn engine(dir: &Path) -> (Raft, Arc<Published>) {
     let options = MetaOptions::new(dir);
     let file = Arc::new(File::open(dir, 1).expect("the file opens"));
@@ -89,7 +89,7 @@ async fn a_restart_finds_everything() {
     assert_eq!(before.topics().count(), 20);
 }
 
-/// What a `kill -9` leaves behind is what the files hold at that moment.
+/// A copy of the open catalog file is what `kill -9` would leave behind.
 #[tokio::test]
 async fn a_copy_of_the_files_has_every_confirmed_change() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -147,7 +147,7 @@ async fn a_restart_finds_everything_in_the_snapshot_when_the_log_is_gone() {
     meta.close().await;
 }
 
-/// The engine's own tasks let go of the file a moment after it has shut down.
+/// Opens the catalog, retrying while openraft's tasks still hold the file after shutdown.
 async fn reopen_when_free(dir: &Path) -> Meta {
     loop {
         match Meta::open(MetaOptions::new(dir)).await {
@@ -163,7 +163,7 @@ async fn snapshots_are_taken_by_themselves() {
     let options = MetaOptions { snapshot_every: 8, ..MetaOptions::new(dir.path()) };
     let meta = Meta::open(options.clone()).await.expect("the catalog opens");
     let mut confirmed = Catalog::default();
-    // Taking one goes on beside the proposals, so how many there are is not settled.
+    // Snapshots are built in the background, so their number varies.
     for round in 0..10 {
         confirmed = fill(&meta, round * 10, round * 10 + 10).await;
     }
@@ -224,7 +224,7 @@ async fn brokers_are_told_of_what_they_have_to_act_upon() {
     let mut last = *revisions.borrow_and_update();
     for round in 0..2 {
         fill(&meta, 0, 1).await;
-        assert!(!revisions.has_changed().expect("open"), "nobody serves what is new");
+        assert!(!revisions.has_changed().expect("open"), "no broker serves a new topic yet");
         let gone = meta.propose(DeleteTopic { name: topic("/default/t0") }, WallMs(9)).await;
         assert!(gone.is_ok(), "{gone:?}");
         let now = *revisions.borrow_and_update();
@@ -246,8 +246,8 @@ async fn after_closing_a_proposal_is_told_to_retry() {
     meta.close().await;
     let fault = meta.propose(StartIncarnation {}, WallMs(1)).await.expect_err("closed");
     assert_eq!(fault.kind, FaultKind::Retry);
-    assert_eq!(*meta.view(), confirmed, "what was known can still be read");
-    // All of it is closed: the same process may have it again.
+    assert_eq!(*meta.view(), confirmed, "the last view is still readable");
+    // The files are released, so the same process can reopen the catalog.
     open(dir.path()).await.close().await;
 }
 
@@ -280,7 +280,7 @@ async fn a_command_of_a_later_level_stops_the_catalog_for_good() {
     let fault = answer.await.expect("answered").expect_err("unreadable");
     assert_eq!(fault.kind, FaultKind::Unsupported);
     assert!(fault.message.contains(&format!("command needs level {level}")), "{fault}");
-    // It is in the log now; nothing behind it can be applied, now or after a restart.
+    // The command is in the Raft log, so no later entry can be applied, even after a restart.
     let again = meta.propose(StartIncarnation {}, WallMs(1)).await.expect_err("stopped");
     assert_eq!(again, fault);
     assert_eq!(*meta.view(), confirmed);

@@ -1,4 +1,4 @@
-//! The consensus library's types, filled in.
+//! openraft type configuration and aliases.
 
 use danube_catalog::change::Outcome;
 use danube_core::Fault;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::io::Cursor;
 
 openraft::declare_raft_types!(
-    /// What the consensus library carries for us.
+    /// The request, response and node types that the catalog uses with openraft.
     pub(crate) Types:
         D = Batch,
         R = Vec<Result<Outcome, Fault>>,
@@ -16,14 +16,14 @@ openraft::declare_raft_types!(
         SnapshotData = Cursor<Vec<u8>>,
 );
 
-/// Commands that share one log entry, and so one write to the device.
+/// Catalog commands that share one Raft log entry and therefore one fsync.
 ///
-/// They stay in their stored form until they are applied: a broker may keep and pass on commands
-/// that it cannot read itself, and stops only where it would have to apply one.
+/// Commands stay encoded until they are applied, so a broker can store and replicate commands from
+/// a newer version and stops only when it must apply one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Batch {
-    /// As [`Command::encode`](danube_catalog::change::Command::encode) made them.
+    /// Commands encoded by [`Command::encode`](danube_catalog::change::Command::encode).
     pub commands: Vec<serde_json::Value>,
 }
 

@@ -1,11 +1,11 @@
-//! Files of the log that only the store has, as files of this machine's disk.
+//! A disk that reads offloaded segments from the object store as if they were local files.
 //!
-//! A sealed file that the store has may leave the disk: a small file in its place says where it is, and whoever reads it
-//! reads from there, in windows, ahead if he goes on, and through bounded caches in memory and on disk.
-//! The log does not know. What this
-//! leaves to others: which files may go, and when.
+//! An offloaded segment is replaced on disk by a small stub file that names its object. Reads fetch
+//! fixed-size blocks, with read-ahead for sequential access and bounded caches in memory and on
+//! disk.
 //!
-//! Law: a file leaves once what stands in its place is durable. A store that does not answer is no damage.
+//! Invariant: a local file is deleted only after its stub is durable. An object store outage is
+//! reported as an I/O error, never as corruption.
 
 mod cache;
 pub(crate) mod room;
@@ -25,21 +25,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// What is read at once, how much of that ahead, and how much is kept, in windows.
+/// Size in bytes of one ranged read from the object store.
 const WINDOW: u64 = 1 << 20;
+/// Blocks to prefetch during sequential reads.
 const AHEAD: u64 = 4;
+/// Blocks kept in the in-memory cache.
 const KEPT: usize = 64;
-/// How long a read waits for the store.
+/// How long a read of an offloaded segment waits for the object store.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Bytes at either end of a file that are known without a question: its header and its footer.
+/// Bytes from each end of a segment that its stub keeps, so that reading the header and footer
+/// needs no request.
 const EDGE: usize = 64;
-/// What the name of a file ends with that is away.
+/// File extension of the stub of an offloaded segment.
 const ENDING: &str = "away";
 
-/// An object, and the number of a window of it.
+/// Cache key: object name and block index.
 type Key = (String, u64);
 
-/// What stands in the place of a file.
+/// Content of the file that replaces an offloaded segment: its object name, length, and first and
+/// last bytes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Note {
     object: String,
@@ -48,7 +52,7 @@ struct Note {
     end: Vec<u8>,
 }
 
-/// What stands in the place of a file that `store` has all of as `object`.
+/// Builds the content of a stub file for a segment that is fully stored as `object`.
 pub(crate) async fn stand_in(store: &Store, object: &Name) -> Result<Vec<u8>, object_store::Error> {
     let len = store.head(object).await?.size;
     let edge = len.min(EDGE as u64);
@@ -57,26 +61,28 @@ pub(crate) async fn stand_in(store: &Store, object: &Name) -> Result<Vec<u8>, ob
         store.get_range(object, len - edge..len)
     )?;
     let note = Note { object: object.to_string(), len, begin: begin.into(), end: end.into() };
-    Ok(serde_json::to_vec(&note).expect("plain data with text keys is JSON"))
+    Ok(serde_json::to_vec(&note).expect("a stub serializes to JSON"))
 }
 
-/// A disk some of whose files are in a store.
+/// A [`Disk`] whose sealed files can be offloaded to the object store and still be opened and read.
 pub struct AwayDisk {
     disk: Arc<dyn Disk>,
     windows: Arc<Windows>,
-    /// Held while a file comes or goes, so that it is always in one of both places.
+    /// Held while a file is offloaded, fetched back, renamed or removed, so that either the file or
+    /// its stub always exists.
     moving: Mutex<()>,
-    /// Held by whoever makes room: two would fetch one file into the same place.
+    /// Held while local retention is applied. Two concurrent passes would download a segment to the
+    /// same temporary file.
     making_room: Mutex<()>,
 }
 
-/// Where that is.
+/// Returns the path of the stub file for the segment at `path`.
 pub(crate) fn note_path(path: &Path) -> PathBuf {
     path.with_added_extension(ENDING)
 }
 
 impl AwayDisk {
-    /// One over `disk`; what is read of its store is read by tasks of `runtime`.
+    /// Wraps `disk`. Reads from the object store run as tasks on `runtime`.
     pub fn new(disk: Arc<dyn Disk>, runtime: Handle) -> AwayDisk {
         let windows = Windows {
             runtime,
@@ -92,22 +98,25 @@ impl AwayDisk {
         }
     }
 
-    /// Keeps so many bytes of what is read from the store in a file that is made at `path`.
+    /// Enables an on-disk cache of up to `bytes_max` bytes at `path` for blocks read from the
+    /// object store.
     pub fn cache_at(&self, path: PathBuf, bytes_max: u64) {
         if let Some(cache) = Cache::new(Arc::clone(&self.disk), path, bytes_max) {
             self.windows.cache.get_or_init(|| Arc::new(cache));
         }
     }
 
-    /// The store that has what is away. Until it is known, that cannot be read.
+    /// Sets the object store that holds offloaded segments. Reading them fails until this is
+    /// called.
     pub fn serve_from(&self, store: Store) {
         *self.windows.store.lock() = Some(store);
     }
 
-    /// Has the file at `path` be in the store only, which has all of it as `object`. Whether it was here.
+    /// Replaces the local file at `path` with a stub that points to `object`, which must already
+    /// hold the whole file. Returns `false` if there was no local file.
     ///
     /// # Errors
-    /// As the disk says; then it stays.
+    /// On a disk error the local file is kept.
     pub fn leave(&self, path: &Path, object: &str) -> io::Result<bool> {
         let _moving = self.moving.lock();
         let file = match self.disk.open(path) {
@@ -118,7 +127,7 @@ impl AwayDisk {
         let edge = |at: u64| file.read_new(at, EDGE);
         let (begin, end) = (edge(0)?, edge(len.saturating_sub(EDGE as u64))?);
         let note = Note { object: object.to_owned(), len, begin, end };
-        let bytes = serde_json::to_vec(&note).expect("plain data with text keys is JSON");
+        let bytes = serde_json::to_vec(&note).expect("a stub serializes to JSON");
         let (place, temporary) = (note_path(path), note_path(path).with_added_extension("new"));
         let _ = self.disk.remove(&temporary);
         let new = self.disk.create(&temporary)?;
@@ -129,19 +138,20 @@ impl AwayDisk {
         self.disk.remove(path).map(|()| true)
     }
 
-    /// How many files of `dir` are in the store only.
+    /// Returns the number of offloaded segments in `dir`.
     ///
     /// # Errors
-    /// As the disk says.
+    /// Fails if the directory cannot be listed.
     pub fn count(&self, dir: &Path) -> io::Result<usize> {
         let names = self.disk.list(dir)?;
         Ok(names.iter().filter(|path| path.extension().is_some_and(|end| end == ENDING)).count())
     }
 
-    /// Has the file at `path` be here again. Whether it was away.
+    /// Downloads the offloaded segment at `path` back to the local disk. Returns `false` if it was
+    /// not offloaded.
     ///
     /// # Errors
-    /// As the disk or the store says; then it is still away.
+    /// On a disk or object store error the segment stays offloaded.
     pub fn come_back(&self, path: &Path) -> io::Result<bool> {
         let away = match self.open_away(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
@@ -155,7 +165,7 @@ impl AwayDisk {
             new.write_at(at, &mut [IoSlice::new(&bytes)])?;
         }
         new.sync_data()?;
-        // One that nobody needs any more has no note, and stays away.
+        // If the stub is gone, the segment was deleted during the download and must not reappear.
         let _moving = self.moving.lock();
         if self.disk.open(&note_path(path)).is_err() {
             return self.disk.remove(&temporary).map(|()| false);
@@ -242,9 +252,12 @@ struct AwayFile {
     windows: Arc<Windows>,
 }
 
-/// What nobody does with a sealed file.
+/// Returns the error for an attempt to modify an offloaded segment.
 fn sealed<T>() -> io::Result<T> {
-    Err(io::Error::new(ErrorKind::Unsupported, "the file is in the shared store, and is sealed"))
+    Err(io::Error::new(
+        ErrorKind::Unsupported,
+        "the segment is offloaded to the object store and is read-only",
+    ))
 }
 
 impl DiskFile for AwayFile {
@@ -265,8 +278,9 @@ impl DiskFile for AwayFile {
             let window = self.windows.get(object, from / WINDOW, *len)?;
             let skip = (from % WINDOW) as usize;
             let part = window.get(skip..).filter(|part| !part.is_empty());
-            let part =
-                part.ok_or_else(|| io::Error::other("the store has less of it than it should"))?;
+            let part = part.ok_or_else(|| {
+                io::Error::other("the segment in the object store is shorter than expected")
+            })?;
             let part = &part[..part.len().min((until - from) as usize)];
             buffer[filled..filled + part.len()].copy_from_slice(part);
             filled += part.len();
@@ -295,7 +309,7 @@ impl DiskFile for AwayFile {
     }
 }
 
-/// Parts of files that were read from the store, or are on their way.
+/// Fetches and caches blocks of offloaded segments.
 struct Windows {
     runtime: Handle,
     store: Mutex<Option<Store>>,
@@ -306,11 +320,11 @@ struct Windows {
 #[derive(Default)]
 struct Known {
     windows: HashMap<Key, Arc<Window>>,
-    /// The one that was asked for last at the back.
+    /// Cached blocks from least to most recently used.
     order: VecDeque<Key>,
 }
 
-/// One part, once it is there.
+/// One block of an offloaded segment, either loaded or still being fetched.
 #[derive(Default)]
 struct Window {
     read: Mutex<Option<Result<Bytes, String>>>,
@@ -318,7 +332,8 @@ struct Window {
 }
 
 impl Windows {
-    /// Window `number` of an object of `len` bytes, and has those after it read if the one before was.
+    /// Returns block `number` of an object of `len` bytes, blocking until it is loaded. Prefetches
+    /// the following blocks if the previous one is cached.
     fn get(&self, object: &str, number: u64, len: u64) -> io::Result<Bytes> {
         let key = |number: u64| (object.to_owned(), number);
         let goes_on = number > 0 && self.known.lock().windows.contains_key(&key(number - 1));
@@ -332,25 +347,27 @@ impl Windows {
             if window.is_there.wait_for(&mut read, PATIENCE).timed_out() {
                 return Err(io::Error::new(
                     ErrorKind::TimedOut,
-                    "the shared store does not answer",
+                    "timed out reading an offloaded segment from the object store",
                 ));
             }
         }
-        match read.as_ref().expect("it was waited for") {
+        match read.as_ref().expect("the wait loop ends only with a result") {
             Ok(bytes) => Ok(bytes.clone()),
             Err(why) => {
-                // The next one to ask tries again.
+                // Evict the failure so that the next read retries.
                 self.known.lock().windows.remove(&key(number));
-                Err(io::Error::other(format!("the shared store does not give it: {why}")))
+                Err(io::Error::other(format!(
+                    "failed to read an offloaded segment from the object store: {why}"
+                )))
             }
         }
     }
 
-    /// The window, which is on its way if it was not known.
+    /// Returns the cache entry for a block, and starts fetching the block if it is not cached.
     fn ask(&self, key: Key, len: u64) -> io::Result<Arc<Window>> {
         let store = self.store.lock().clone();
         let store = store.ok_or_else(|| {
-            io::Error::other("it is in the shared store only, and that is not open")
+            io::Error::other("the segment is offloaded and the object store is not open")
         })?;
         let mut known = self.known.lock();
         known.order.retain(|other| *other != key);
@@ -413,7 +430,7 @@ mod tests {
         disk.serve_from(Arc::new(store));
         assert_eq!(disk.windows.get("data/1", 0, 99).expect("read"), bytes(99));
         disk.serve_from(Arc::new(InMemory::new()));
-        // It is written beside the read.
+        // The disk cache is filled asynchronously, so retry until it has the block.
         let again = (0..1_000_000).find_map(|_| {
             *disk.windows.known.lock() = Known::default();
             disk.windows.get("data/1", 0, 99).ok()
@@ -431,14 +448,14 @@ mod tests {
         let store: Store = Arc::new(InMemory::new());
         store.put(&Name::from("data/1"), content.clone().into()).await.expect("stored");
         assert!(disk.leave(&path, "data/1").expect("it leaves"));
-        assert!(!path.exists(), "it is here no more");
+        assert!(!path.exists(), "the local file is deleted");
         assert!(!disk.leave(&path, "data/1").expect("it has left already"));
         assert_eq!(disk.list(dir.path()).expect("lists"), std::slice::from_ref(&path));
         let (file, len) = tokio::task::spawn_blocking(move || {
             let file = disk.open(&path).expect("opens");
             assert_eq!(file.len().expect("known"), content.len() as u64);
             assert_eq!(file.read_new(0, 64).expect("known without a store"), content[..64]);
-            assert!(file.read_new(0, 65).is_err(), "nobody has said where it is");
+            assert!(file.read_new(0, 65).is_err(), "no object store is set yet");
             disk.serve_from(store);
             for (at, len) in
                 [(0, 65), (WINDOW as usize - 3, 7), (7, content.len()), (content.len() - 9, 99)]

@@ -1,7 +1,10 @@
-//! Where a restore begins: the files of a log, and a state that names them. And what may go because of it.
+//! Uploads remote checkpoints and garbage-collects the objects that they make obsolete.
 //!
-//! Law: a state is stored once all that it names is there. What no state names is deleted, once that has been so for a
-//! while: somebody may still read by an earlier one.
+//! A remote checkpoint is the starting point of a restore: it lists the log's sealed files.
+//!
+//! Invariant: a checkpoint is uploaded only after every file that it references. Unreferenced
+//! objects are deleted only after a grace period, because a reader may still be using an older
+//! checkpoint.
 
 use crate::away::room::StoredFile;
 use crate::objects::{
@@ -19,26 +22,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Files that are under way at a time, and the bytes of a part of one.
+/// Segments uploaded concurrently.
 const FILES: usize = 2;
+/// Part size of a multipart upload.
 const PART: usize = 8 << 20;
-/// How long what nobody names any more stays.
+/// How long an unreferenced object is kept before garbage collection deletes it.
 pub(crate) const GRACE: Duration = Duration::from_hours(1);
 
-/// What has come of it.
+/// Result of uploading a remote checkpoint.
 pub(crate) struct Stored {
-    /// Files that the store has.
+    /// Object names of all segments that the checkpoint references.
     pub there: BTreeSet<Path>,
-    /// Bytes that were written.
+    /// Bytes uploaded for the checkpoint and its new segments.
     pub bytes: u64,
-    /// Log sequence number of the first frame that is not in these files.
+    /// Log sequence number of the first frame that the checkpoint's segments do not contain.
     pub lsn: u64,
     pub files: Vec<StoredFile>,
 }
 
-/// Stores the files of `base` that are not `there`, then the state of log `run` before its object `next`. It goes on
-/// until that is done, whatever the store says. A broker that has just begun does not know what is there.
-/// `journal_end` tells how far the objects of that log have the journal.
+/// Uploads the segments of `base` that the object store lacks, then the remote checkpoint, named
+/// after `generation` and its next object number. Retries until it succeeds.
+///
+/// `uploaded` lists the segments known to be stored; with `None`, as after a start, the object
+/// store is listed. `journal_end` reports how far this generation's WAL chunks cover the journal.
 pub(crate) async fn store(
     store: &Store,
     (run, next): (u64, u64),
@@ -60,7 +66,7 @@ pub(crate) async fn store(
     let mut bytes = missing.iter().map(|file| file.len).sum();
     let files = futures::stream::iter(missing).map(|file| async move {
         while let Err(error) = upload(store, &file).await {
-            tracing::warn!(at = %data(&file), %error, "a file of the log cannot be stored yet");
+            tracing::warn!(at = %data(&file), %error, "failed to upload a segment; retrying");
             tokio::time::sleep(PAUSE).await;
         }
     });
@@ -78,18 +84,21 @@ pub(crate) async fn store(
     };
     let here = base.files.iter().map(stored).collect();
     drop(base);
-    // A restore takes the newest state, and nothing of an earlier log. One that came before the journal that it goes on with
-    // would hide what an earlier log has acknowledged.
+    // A restore uses the newest checkpoint and ignores earlier generations. Uploading the
+    // checkpoint before the journal that follows it would hide writes that an earlier generation
+    // acknowledged.
     let _ = journal_end.wait_for(|stored| lsn.max(*stored) >= end).await;
     let (id, at) = (random(), self::state(run, next));
     let state = seal_up(Kind::State, id, &state.encode());
     bytes += state.len() as u64;
-    // No other has this name: it has the number of this log, and one that is above those of its earlier states.
+    // The name is unique: it holds this generation and a number above those of its earlier
+    // checkpoints.
     put(store, &at, id, state.into()).await;
     Stored { there: named, bytes, lsn, files: here }
 }
 
-/// Which of these files the store has, in their whole length.
+/// Returns the object names of those `files` that are stored at their full length. Retries until
+/// listing succeeds.
 async fn whole(store: &Store, files: &[BaseFile]) -> BTreeSet<Path> {
     let wanted: BTreeMap<Path, u64> = files.iter().map(|file| (data(file), file.len)).collect();
     loop {
@@ -99,13 +108,16 @@ async fn whole(store: &Store, files: &[BaseFile]) -> BTreeSet<Path> {
         });
         match listed.try_collect().await {
             Ok(there) => return there,
-            Err(error) => tracing::warn!(%error, "a store does not say yet which files it has"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to list segments in the object store; retrying")
+            }
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Its name says what it has, so that whoever writes it once more writes the same.
+/// Uploads one segment. Idempotent, because the object name is derived from the file's number and
+/// checksum.
 pub(crate) async fn upload(store: &Store, file: &BaseFile) -> Result<(), Error> {
     let at = data(file);
     let mut parts = store.put_multipart(&at).await?;
@@ -127,22 +139,28 @@ pub(crate) async fn upload(store: &Store, file: &BaseFile) -> Result<(), Error> 
     uploaded.map(drop)
 }
 
-/// Deletes what no log needs any more; where that fails, the next time will do.
+/// Runs garbage collection on the object store and logs the result. A failure is left for the next
+/// run.
 pub(crate) async fn tidy(store: &Store) {
     match clean(store, GRACE).await {
         Ok(0) => {}
-        Ok(gone) => tracing::debug!(gone, "objects that no log needs are gone"),
-        Err(error) => tracing::warn!(%error, "what no log needs cannot be deleted yet"),
+        Ok(gone) => tracing::debug!(gone, "deleted unreferenced objects"),
+        Err(error) => {
+            tracing::warn!(%error, "garbage collection of the object store failed; the next run will retry")
+        }
     }
 }
 
-/// Whether an object of a log is a fence, which has nothing but its head, or a claim: they keep former owners out.
+/// Returns whether a log object is a fence (header only) or an ownership claim. These are never
+/// deleted, because they keep former owners from writing.
 pub(crate) fn is_kept_for_ever(object: &ObjectMeta) -> bool {
     object.size <= crate::objects::HEAD as u64
         || object.location.filename() == entry(1, 0).filename()
 }
 
-/// Deletes what no log needs any more, and nobody has needed for `grace` by the store's own clock; how many objects.
+/// Deletes objects that no live checkpoint needs and that are older than `grace`, and returns their
+/// number. Age is measured against the newest checkpoint's timestamp, so only the object store's
+/// clock is used.
 pub(crate) async fn clean(store: &Store, grace: Duration) -> Result<usize, Error> {
     let list =
         |prefix: &str| store.list(Some(&Path::from(prefix))).try_collect::<Vec<ObjectMeta>>();
@@ -153,14 +171,14 @@ pub(crate) async fn clean(store: &Store, grace: Duration) -> Result<usize, Error
     let is_old = |object: &ObjectMeta| {
         (now - object.last_modified).to_std().is_ok_and(|age| age > grace || grace.is_zero())
     };
-    // A state counts until another one has been there for a while.
+    // A checkpoint stays live until its successor is older than the grace period.
     let superseded = states.windows(2).filter(|pair| is_old(&pair[1])).count();
     let gone = states.drain(..superseded).map(|state| state.location).collect::<Vec<Path>>();
     let (mut named, mut begin) = (BTreeSet::new(), None);
     for state in &states {
         let bytes = store.get(&state.location).await?.bytes().await?;
         let (Some((_, body)), Some((run, _))) = (open(&bytes), state_of(&state.location)) else {
-            // Nobody knows what it names.
+            // An unreadable checkpoint could reference any object, so delete nothing.
             return Ok(0);
         };
         let Some(state) = State::decode(&body) else { return Ok(0) };
@@ -223,7 +241,7 @@ mod tests {
         for file in 1..=4 {
             write(&store, &Path::from(format!("{DATA}/{file}")), 100).await;
         }
-        // The first log ends with its fence at 3, the second one goes on.
+        // Generation 1 is fenced at object 3; generation 2 is still open.
         for (run, number, len) in [
             (1, 0, 90),
             (1, 1, 200),
@@ -255,8 +273,8 @@ mod tests {
             .chain([packs[0].clone(), state_name(1, 1), state_name(2, 1)].map(String::from));
         assert_eq!(missing, expected.collect::<Vec<String>>().iter().collect::<Vec<_>>());
         assert_eq!(gone, missing.len());
-        assert!(after.iter().any(|name| name.starts_with(log(1).as_ref())), "its end stays");
-        // A state that cannot be read may name anything.
+        assert!(after.iter().any(|name| name.starts_with(log(1).as_ref())), "the fence is kept");
+        // An unreadable checkpoint could reference any object, so nothing is deleted.
         store.put(&state_name(2, 3), "damaged".into()).await.expect("writes");
         assert_eq!(clean(&store, Duration::ZERO).await.expect("cleans"), 0);
     }

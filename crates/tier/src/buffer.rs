@@ -1,12 +1,12 @@
-//! A write buffer: a Valkey server that has what was journaled until the shared store has it.
+//! The write buffer: a Valkey server that holds journal writes until they reach the object store.
 //!
-//! Each log has streams of its own there, one for each time that it was begun, with the same cuts of the journal that a
-//! store gets, but as soon as they are written. When the server is another one than before, or was away, all that the
-//! store lacks is sent again into a new stream; then the earlier ones go. What has to be known beside the journal is there
-//! before the cuts that need it. An heir first forbids its former owner to add anything, then reads all in order. What this
-//! leaves to others: the journal, and what topics promise.
+//! WAL chunks are appended to a Valkey stream as soon as they are written, each after the catalog
+//! snapshot that it depends on. After every reconnect, all data that the object store lacks is sent
+//! again to a new stream and the older streams are deleted. A successor sets a fence key to block
+//! the former owner, then replays the streams in order.
 //!
-//! Law: what is called safe is with the server and as many of its replicas as was asked for, or in the store.
+//! Invariant: a write reported as durable is in the object store, or on the Valkey primary and the
+//! required number of replicas.
 
 use crate::objects::random;
 use crate::progress::{Beside, Shipped};
@@ -21,89 +21,79 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Bytes at which a cut ends though more is there.
+/// Size limit of one WAL chunk sent to the write buffer.
 const CUT_LEN: usize = 1 << 20;
-/// Entries that are read at a time.
+/// Stream entries read per request, and old streams deleted per generation in one cleanup.
 const PAGE: usize = 16;
-/// How long a connection may take, and an answer beside the time for replicas.
+/// Timeout for connecting to a Valkey server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a Valkey response, in addition to the replication timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before it is tried again, and between two looks at what the store has by now.
+/// Delay before reconnecting to Valkey after an error.
 const PAUSE: Duration = Duration::from_millis(500);
+/// How often entries that have reached the object store are trimmed from the stream.
 const TRIM_PAUSE: Duration = Duration::from_secs(1);
-/// What nobody adds to goes by itself after this time, in seconds: long after somebody has gone on with the log.
+/// Expiry of a Valkey key in seconds since its last write. It is far longer than any failover or
+/// restore should take.
 const KEPT_S: u64 = 30 * 86_400;
-/// What the server says to who adds something and may not.
+/// Error code that the append script returns to a fenced writer.
 const FENCED: &str = "FENCED";
-/// Adds an entry, or writes down what is beside the journal, unless an heir has forbidden it.
+/// Lua script that appends a stream entry, or sets the catalog snapshot if the entry id is empty.
+/// It fails if a successor has set the fence key.
 const ADD: &str = "if redis.call('EXISTS', KEYS[2]) == 1 then \
                    return redis.error_reply('FENCED another broker has gone on with this log') end \
                    if ARGV[1] == '' then redis.call('SET', KEYS[1], ARGV[2]) \
                    else redis.call('XADD', KEYS[1], ARGV[1], 'cut', ARGV[2]) end \
                    return redis.call('EXPIRE', KEYS[1], ARGV[3])";
 
-/// Where a buffer is, and what it is to do before a write is safe.
+/// Connection and replication settings of a Valkey write buffer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Buffer {
-    /// Servers, as `redis://host:port` or `rediss://`; whichever is the primary is written to.
+    /// Server URLs (`redis://host:port` or `rediss://`). Writes go to the one that is the primary.
     pub endpoints: Vec<String>,
-    /// How many replicas must have a write.
+    /// Number of Valkey replicas that must confirm a write.
     pub replicas: u32,
-    /// How long they may take.
+    /// How long to wait for Valkey replicas to confirm a write.
     pub patience: Duration,
-    /// Whether writes are refused where they do not; else they are accepted as they are.
+    /// Whether writes fail when the write buffer is unavailable or too few replicas confirm. If
+    /// `false`, they are acknowledged with local durability only.
     pub refuses: bool,
 }
 
-/// Endpoints may have passwords.
+/// Omits the endpoints, which may contain passwords.
 impl fmt::Debug for Buffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Buffer").field("replicas", &self.replicas).finish_non_exhaustive()
+        f.debug_struct("ValkeyBuffer").field("replicas", &self.replicas).finish_non_exhaustive()
     }
 }
 
-/// Why a buffer is of no use at the moment.
+/// Why the write buffer cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BufferError {
-    /// No server can be written to.
-    #[error("no write buffer can be reached: {0}")]
+    #[error("the write buffer is unreachable: {0}")]
     Away(String),
-    /// It does not keep what it gets.
-    #[error(
-        "the write buffer may throw away what it has: its maxmemory-policy is {0}; set it to noeviction"
-    )]
+    #[error("the write buffer may evict data: its maxmemory-policy is {0}; set it to noeviction")]
     Forgets(String),
-    /// Too few replicas have what was written.
-    #[error("{has} of {wanted} replicas of the write buffer had a write in time")]
-    Replicas {
-        /// So many have.
-        has: u32,
-        /// So many should.
-        wanted: u32,
-    },
-    /// The server refuses.
-    #[error("the write buffer refuses: {0}")]
+    #[error("only {has} of {wanted} replicas of the write buffer confirmed a write in time")]
+    Replicas { has: u32, wanted: u32 },
+    #[error("a write buffer command failed: {0}")]
     Refused(#[from] RedisError),
-    /// The log has another owner.
-    #[error("another broker has gone on with this log, so the write buffer takes no more of it")]
+    #[error("this log was fenced by another broker; the write buffer rejects further writes")]
     Fenced,
-    /// The journal cannot be read.
-    #[error("the journal cannot be sent to the write buffer: {0}")]
+    #[error("failed to read the journal for the write buffer: {0}")]
     Journal(#[from] TendError),
-    /// What it has cannot be taken.
-    #[error("what the write buffer has does not go on where the shared store ends: {0}")]
+    #[error("the data in the write buffer does not continue the log in the object store: {0}")]
     Content(#[from] RebuildError),
-    /// There is no log any more.
     #[error("the log is closed")]
     Closed,
 }
 
-/// The names of a log's keys, all on one server also where there are many.
+/// Valkey key names of one log generation. They share a hash tag, so Valkey Cluster keeps them on
+/// one node.
 #[derive(Debug, Clone)]
 struct Keys(String);
 
 impl Keys {
-    /// Those of log `run` at `place`.
     fn new(place: &str, run: u64) -> Keys {
         Keys(format!("danube:{{{:016x}}}:{run}", fnv1a_64(FNV_OFFSET_BASIS, place.as_bytes())))
     }
@@ -126,12 +116,12 @@ impl Keys {
 }
 
 impl Buffer {
-    /// A connection to the primary.
+    /// Connects to the first endpoint that is a Valkey primary.
     async fn connect(&self) -> Result<MultiplexedConnection, BufferError> {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(CONNECT_TIMEOUT))
             .set_response_timeout(Some(ANSWER_TIMEOUT + self.patience));
-        let mut why = "none is named".to_owned();
+        let mut why = "no endpoint is configured".to_owned();
         for endpoint in &self.endpoints {
             let opened = async {
                 let client = Client::open(endpoint.as_str())?;
@@ -144,22 +134,23 @@ impl Buffer {
                 Ok((server, Value::Array(role))) if is_text(role.first(), b"master") => {
                     return Ok(server);
                 }
-                Ok(_) => why = "none of them is a primary".to_owned(),
+                Ok(_) => why = "no endpoint is a primary".to_owned(),
                 Err(error) => why = error.to_string(),
             }
         }
         Err(BufferError::Away(why))
     }
 
-    /// Whether there is a primary that keeps what it gets.
+    /// Checks that a Valkey primary is reachable and does not evict keys. With `fails_closed`, also
+    /// checks that enough replicas respond.
     ///
     /// # Errors
-    /// See [`BufferError`].
+    /// Returns the first check that failed.
     pub async fn try_out(&self) -> Result<(), BufferError> {
         let mut server = self.connect().await?;
         let mut asked = cmd("CONFIG");
         asked.arg("GET").arg("maxmemory-policy");
-        // Servers that others run may keep their configuration to themselves.
+        // Managed servers may disable `CONFIG`; the eviction check is then skipped.
         let told: Result<Vec<String>, _> = ask(&mut server, asked).await;
         let policy = told.ok().and_then(|told| told.into_iter().nth(1));
         if let Some(policy) = policy.filter(|policy| policy != "noeviction") {
@@ -172,8 +163,8 @@ impl Buffer {
         Ok(())
     }
 
-    /// Ends what log `run` at `place` has there, and adds that to `new`; what has to be known beside it, if it was more
-    /// than there was.
+    /// Fences `generation` in the write buffer and replays its buffered WAL chunks into `new`.
+    /// Returns the buffered catalog snapshot if the replay added any frames.
     pub(crate) async fn recover(
         &self,
         place: &str,
@@ -206,11 +197,12 @@ impl Buffer {
     }
 }
 
-/// Fills a buffer with what a log journals, as long as the shared store lacks it.
+/// Streams journal writes to the Valkey write buffer and trims them once the object store has them.
 pub struct Buffering {
     buffer: Buffer,
     keys: Keys,
-    /// Those of the log before, which nobody needs once a restore begins with this one.
+    /// Keys of the previous generation, which are obsolete once this generation has a remote
+    /// checkpoint.
     former: Keys,
     beside: Beside,
     shipped: watch::Receiver<Shipped>,
@@ -218,8 +210,9 @@ pub struct Buffering {
 }
 
 impl Buffering {
-    /// For log `run` at `place`, of which `shipped` says how far the store has it. `told` hears what is wrong, if
-    /// anything is.
+    /// Creates the write buffer writer for a log generation. `progress` reports how far the object
+    /// store has the log. `error_tx` receives the current error, or `None` while the write buffer
+    /// is healthy.
     pub fn new(
         buffer: Buffer,
         (place, run): (&str, u64),
@@ -231,9 +224,11 @@ impl Buffering {
         Buffering { buffer, keys, former, beside, shipped, told }
     }
 
-    /// Goes on, whatever the server says, until it may not: then why. `cutter` cuts from a frame on.
+    /// Streams the journal to Valkey, reconnecting after errors, until the log is fenced or closed,
+    /// and returns that error. `wal_reader` opens a reader at a given log sequence number.
     pub async fn run(mut self, cutter: impl Fn(u64) -> Option<Cutter>) -> BufferError {
-        // Only who goes on from the store learns there that there is a buffer.
+        // A successor learns of the write buffer from the catalog snapshot in the object store, so
+        // wait until one has been uploaded.
         let begun = Instant::now();
         let is_known = |shipped: &Shipped| shipped.safe_at.is_some_and(|at| at > begun);
         if self.shipped.wait_for(is_known).await.is_err() {
@@ -244,19 +239,20 @@ impl Buffering {
             let Some(cutter) = cutter(from) else { return BufferError::Closed };
             let (cutter, error) = self.fill(cutter).await;
             if matches!(error, BufferError::Fenced) {
-                // Nothing may be acknowledged as it is, whatever the profile says: its topic may be another broker's.
+                // Acknowledge nothing, even with `fails_closed` off: the topic may now belong to
+                // another broker.
                 cutter.hand_over();
                 return error;
             }
             let why = error.to_string();
-            tracing::warn!(why, "the write buffer is of no use now");
+            tracing::warn!(why, "the write buffer is unavailable; retrying");
             self.told.send_replace(Some(why));
             cutter.leave(!self.buffer.refuses);
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Sends what `cutter` has, and what comes, until that fails.
+    /// Connects, starts a new stream and appends WAL chunks to it until an error occurs.
     async fn fill(&self, mut cutter: Cutter) -> (Cutter, BufferError) {
         let begun = async {
             let mut server = self.buffer.connect().await?;
@@ -280,11 +276,12 @@ impl Buffering {
             let beside = Arc::clone(&self.beside);
             let cut = tokio::task::spawn_blocking(move || {
                 let cut = cutter.next(number, random().0, CUT_LEN);
-                // After the cut, and before it in the buffer: what it speaks of is known there.
+                // Take the catalog snapshot after reading the chunk and store it before the chunk,
+                // so that it covers every topic in the chunk.
                 (cutter, cut, beside(is_first && number == 0))
             });
-            // It is not cancelled.
-            let (same, cut, beside) = cut.await.expect("cutting a journal ends");
+            // The blocking task is never cancelled.
+            let (same, cut, beside) = cut.await.expect("the WAL reader task does not panic");
             cutter = same;
             let told = match beside {
                 Some(beside) => self.add(&mut server, self.keys.beside(), "", beside).await,
@@ -303,7 +300,7 @@ impl Buffering {
                     }
                 }
                 Ok(None) if is_first => {
-                    // All that the store lacks is in this one.
+                    // The new stream now holds everything that the object store lacks.
                     is_first = false;
                     self.told.send_replace(None);
                     self.forget(&mut server, turn).await
@@ -329,7 +326,8 @@ impl Buffering {
         }
     }
 
-    /// Adds an entry with this id to a stream, or puts the value of a key.
+    /// Appends an entry to the stream at `key`, or sets `key` if `id` is empty. Fails if the
+    /// generation is fenced.
     async fn add(
         &self,
         server: &mut MultiplexedConnection,
@@ -346,7 +344,8 @@ impl Buffering {
         })
     }
 
-    /// Waits until as many replicas as must have what was written.
+    /// Waits for Valkey replicas to confirm earlier writes. Too few confirmations are an error only
+    /// with `fails_closed`.
     async fn wait(&self, server: &mut MultiplexedConnection) -> Result<(), BufferError> {
         let Buffer { replicas, patience, refuses, .. } = self.buffer;
         let has = wait(server, replicas, patience).await?;
@@ -356,7 +355,8 @@ impl Buffering {
         Ok(())
     }
 
-    /// Removes streams before `turn`, and what there is of the log before.
+    /// Deletes this generation's streams before `stream_number` and the data keys of the previous
+    /// generation.
     async fn forget(
         &self,
         server: &mut MultiplexedConnection,
@@ -373,7 +373,7 @@ impl Buffering {
         Ok(ask::<()>(server, remove).await?)
     }
 
-    /// Removes what the store has.
+    /// Trims the stream entries that the object store already has.
     async fn trim(&self, server: &mut MultiplexedConnection, turn: u64) -> Result<(), BufferError> {
         let end = self.shipped.borrow().end;
         let mut trim = cmd("XTRIM");
@@ -388,7 +388,7 @@ fn get(key: &str) -> Cmd {
     get
 }
 
-/// How many replicas have all that was written here.
+/// Runs Valkey's `WAIT` and returns how many replicas have confirmed this connection's writes.
 async fn wait(
     server: &mut MultiplexedConnection,
     replicas: u32,

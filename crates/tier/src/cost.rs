@@ -1,9 +1,8 @@
-//! What topics cost in the store: writes that were made for them, and bytes of theirs.
+//! Attributes object store writes and uploaded bytes to topics.
 //!
-//! An object has what many topics journaled. It is made for those that wait for it, if any do, else for all that are in
-//! it; each bears a share by its bytes.
-//!
-//! Law: the shares of an object are one write together, and all of its bytes.
+//! One uploaded object holds data of many topics. Its write request is split, in proportion to
+//! bytes, among the topics whose producers wait for the upload, or among all its topics if none
+//! waits.
 
 use danube_core::TopicId;
 use danube_store::Share;
@@ -11,16 +10,16 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// What a topic has cost.
+/// Object store usage attributed to one topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Cost {
-    /// Writes: parts of those that several topics share.
+    /// Write requests. Fractional, because topics share requests.
     pub writes: f64,
-    /// Bytes.
+    /// Bytes uploaded for the topic.
     pub bytes: u64,
 }
 
-/// By topic, since the log was opened there.
+/// Object store usage per topic since the uploader started.
 #[derive(Debug)]
 pub struct Costs {
     begun: Instant,
@@ -34,12 +33,12 @@ impl Default for Costs {
 }
 
 impl Costs {
-    /// For how long it has been counted.
+    /// Returns the time since counting started.
     pub fn age(&self) -> Duration {
         self.begun.elapsed()
     }
 
-    /// Those topics that cost the most, at most so many.
+    /// Returns up to `limit` topics with the most object store writes, highest first.
     pub fn dearest(&self, most: usize) -> Vec<(TopicId, Cost)> {
         let mut all: Vec<_> = self.by_topic.lock().iter().map(|(id, cost)| (*id, *cost)).collect();
         all.sort_by(|(a, one), (b, other)| {
@@ -49,7 +48,7 @@ impl Costs {
         all
     }
 
-    /// Counts an object that has these.
+    /// Records one uploaded object, given each topic's share of its bytes.
     pub(crate) fn add(&self, shares: &[Share]) {
         let somebody_waits = shares.iter().any(|share| share.waits);
         let bears = |share: &&Share| share.waits || !somebody_waits;

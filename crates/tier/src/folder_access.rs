@@ -9,20 +9,18 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Why a folder cannot be used.
+/// Why a broker's folder in the shared directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// The owner has not begun a log, or writes to a directory that this machine does not see.
+    /// The folder's owner has not begun a log, or writes to a directory that this machine does not
+    /// see.
     #[error("there is no log in {}", .0.display())]
     NoLog(PathBuf),
-    /// The file system refused an operation.
     #[error("cannot {action} {}: {error}", path.display())]
     Io {
-        /// The operation, as a verb.
+        /// The failed file system operation as a verb, such as "read".
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The cause.
         error: io::Error,
     },
 }
@@ -35,14 +33,14 @@ fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> FolderErro
 /// be the same. Blocks on the file system.
 ///
 /// # Errors
-/// The first operation that failed.
+/// Returns the first operation that failed.
 pub fn check_folder(folder: &Path, own: &Path) -> Result<(), FolderError> {
     for dir in [STATES, DATA, PACKS].map(|name| folder.join(name)) {
         list(&dir)?;
     }
     let Some(claim) = newest_claim(folder)? else {
         if folder == own {
-            // Usually the reason why there is no log.
+            // Missing write permission is the usual reason for a missing log, so report that first.
             own.ancestors().take(2).find(|dir| dir.is_dir()).map_or(Ok(()), create_in)?;
         }
         return Err(FolderError::NoLog(folder.to_owned()));
@@ -66,7 +64,8 @@ fn list(dir: &Path) -> Result<Option<fs::ReadDir>, FolderError> {
     }
 }
 
-/// Finds and opens the first object of the newest log, which is never deleted.
+/// Returns the path of the newest generation's ownership claim, an object that is never deleted,
+/// after checking that it is readable.
 fn newest_claim(folder: &Path) -> Result<Option<PathBuf>, FolderError> {
     let entries = list(&folder.join(LOGS))?.into_iter().flatten().flatten();
     let mut logs: Vec<u64> =

@@ -1,10 +1,12 @@
-//! Sealed files of one broker become another's within the store: by a link in a directory, by the server's own copy in a bucket.
-//! Those that the heir has made of the end of that broker's journal are uploaded.
+//! Adopts a failed broker's sealed segments into this broker's log without downloading them.
 //!
-//! So no log names an object of another broker, and each goes on deleting by its own states alone.
+//! Segments are hard-linked in a shared directory or copied server-side in a bucket; those that the
+//! successor built locally from the end of the failed broker's journal are uploaded. No log
+//! references another broker's objects, so each runs garbage collection independently.
 //!
-//! Law: between the copy of a file and a state that names it, its heir deletes nothing. A link is as old as its source, so the
-//! grace would not protect it.
+//! Invariant: garbage collection is paused between copying a segment and uploading a checkpoint
+//! that references it. A hard link keeps its source's age, so the grace period would not protect
+//! it.
 
 use crate::base::upload;
 use crate::objects::data;
@@ -18,44 +20,46 @@ use object_store::path::Path;
 use std::sync::Arc;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore, mpsc, oneshot};
 
-/// Files that are uploaded at a time.
+/// Locally built segments uploaded concurrently during adoption.
 const UPLOADS: usize = 8;
 
-/// The states of a log that is shipped.
+/// Handle for requesting remote checkpoints from a running uploader.
 #[derive(Clone)]
 pub struct States {
     pub(crate) store: Store,
-    /// Who waits for a new one.
+    /// Checkpoint requests. Each sender is notified when the checkpoint has been uploaded.
     pub(crate) wanted: mpsc::Sender<oneshot::Sender<()>>,
-    /// Written by whoever deletes.
+    /// Write-locked by garbage collection and read-locked by segment adoption.
     pub(crate) deleting: Arc<RwLock<()>>,
 }
 
-/// Files on their way into that log.
+/// A segment adoption in progress. Garbage collection of this broker's remote log is paused while
+/// it exists.
 pub struct Inheritance {
     states: States,
     _no_deleting: OwnedRwLockReadGuard<()>,
 }
 
 impl States {
-    /// Begins to take over files of another log.
+    /// Pauses garbage collection and starts adopting segments from another broker's log.
     pub async fn inherit(self) -> Inheritance {
         Inheritance { _no_deleting: Arc::clone(&self.deleting).read_owned().await, states: self }
     }
 
-    /// Has a state stored soon, though nothing was written: it names files that were sealed since.
+    /// Requests a remote checkpoint without waiting for it, so that newly sealed segments are
+    /// uploaded even if the log is idle.
     pub fn refresh(&self) {
-        // If somebody has asked already, that will do.
+        // A full channel means that a request is already pending.
         let _ = self.wanted.try_send(oneshot::channel().0);
     }
 }
 
 impl Inheritance {
-    /// Copies `files` from below the first prefix of `root` to below the second, which is this log's, and notes on this disk that
-    /// they are there.
+    /// Copies segments from the `former` owner's prefix of `root` to this broker's `own` prefix,
+    /// and writes a local stub for each. Each pair in `files` is a source and its destination.
     ///
     /// # Errors
-    /// As the store or the disk says.
+    /// Returns the first object store or disk error.
     pub async fn bring(
         &self,
         root: &Store,
@@ -76,7 +80,8 @@ impl Inheritance {
         copies.buffer_unordered(NOTES).try_collect().await
     }
 
-    /// Waits until a state is stored of what the log has now; false if it is not shipped any more.
+    /// Requests a remote checkpoint that includes the adopted segments and waits for its upload.
+    /// Returns `false` if the uploader has stopped.
     pub async fn publish(self) -> bool {
         let (tell, told) = oneshot::channel();
         self.states.wanted.send(tell).await.is_ok() && told.await.is_ok()

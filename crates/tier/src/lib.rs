@@ -1,11 +1,12 @@
-//! The log's second home: an object store, or a file system that several machines share.
+//! Remote storage for the log: an object store or a file system shared by several machines.
 //!
-//! A [`Place`] says where that is and is opened as a store; [`probe`] tries whether the store keeps its word. A broker
-//! [begins](begin) a log there and [ships](Shipping) to it what it journals; when its machine is gone, another one
-//! [goes on](restore) from there. What this leaves to others: the journal, and the catalog, which is bytes here.
+//! A [`StorageLocation`] opens as a [`RemoteStore`], and [`probe`] checks that it behaves
+//! correctly. On each start a broker [begins a log generation](begin_generation) there and
+//! [uploads](LogUploader) its journal. If the machine is lost, another broker can [`restore`] the
+//! log. Catalog snapshots are stored with the log as opaque bytes.
 //!
-//! Law: what is acknowledged by a store rests on objects that are created once. A store on which two can create the
-//! same object is refused, and told why.
+//! Invariant: fencing and remote durability rely on atomic create-if-absent. An object store that
+//! lets two writers create the same object is rejected.
 
 mod away;
 mod base;

@@ -1,9 +1,10 @@
-//! What a place has: the names of its objects, and what they say of themselves.
+//! Names and encoding of the objects in remote storage, and create-if-absent helpers.
 //!
-//! The layout is in `docs/formats/shared-storage.md`. An object is a [cut](danube_store::Cut) of the journal, or one of
-//! ours: a head by which it is known, and a body.
+//! An object is either a WAL chunk or a control object with a checksummed header and a body.
+//! `docs/formats/shared-storage.md` specifies the layout.
 //!
-//! Law: an object is created once under a name that nothing else will ever have, and says whose try it is.
+//! Invariant: an object is created once, its name is never reused, and it carries a write id by
+//! which a writer recognizes its own attempt after a timeout.
 
 use crate::place::Store;
 use bytes::Bytes;
@@ -16,39 +17,40 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-/// How long a request may take before its object is looked at.
+/// Timeout of one object store request. After a create times out, the object is read to learn the
+/// outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before a store that gave no answer is asked again.
+/// Delay before retrying a failed object store request.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
-/// Bytes by which an object is known.
+/// Length of the header that identifies an object's kind and write id.
 pub(crate) const HEAD: usize = 64;
 const MAGIC: &[u8; 8] = b"DANUBEOB";
-/// Version of the layout of our own objects.
+/// Format version of the control objects in remote storage.
 pub const OBJECT_VERSION: u16 = 1;
 
-/// What an object of ours is.
+/// Type of a control object, as stored in its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The end that an heir made.
+    /// Ends a log generation, so that its owner can append no more objects.
     Fence = 1,
-    /// The begin of a log, with who writes it.
+    /// First object of a log generation; identifies the broker that owns it.
     Claim = 2,
-    /// What has to be known beside the journal.
+    /// A snapshot of the catalog, which a restore needs in addition to the journal.
     Beside = 3,
-    /// Where a restore begins.
+    /// A remote checkpoint: the starting point of a restore.
     State = 4,
-    /// Small objects of a log once more, together.
+    /// A copy of many small log objects in one object, to speed up a restore.
     Pack = 5,
 }
 
-/// An object of a log.
+/// A decoded object from a log generation's numbered sequence.
 pub(crate) enum Entry {
     Fence,
     Beside(Bytes),
     Cut(Bytes),
 }
 
-/// Where the objects of log `run` are.
+/// Returns the prefix of a log generation's objects.
 pub(crate) fn log(run: u64) -> Path {
     Path::from(format!("{LOGS}/{run:010}"))
 }
@@ -58,28 +60,29 @@ pub(crate) const STATES: &str = "state";
 pub(crate) const DATA: &str = "data";
 pub(crate) const PACKS: &str = "pack";
 
-/// The name of object `number` of a log. 0 is its claim.
+/// Returns the name of object `number` in a log generation. Object 0 is the ownership claim.
 pub(crate) fn entry(run: u64, number: u64) -> Path {
     log(run).join(format!("{number:020}"))
 }
 
-/// The name of the state that was current when object `number` of a log was the next.
+/// Returns the name of the remote checkpoint taken when `number` was the generation's next object
+/// number.
 pub(crate) fn state(run: u64, number: u64) -> Path {
     Path::from(format!("{STATES}/{run:010}-{number:020}"))
 }
 
-/// Log and number in the name of a state.
+/// Parses the generation and object number from a remote checkpoint's name.
 pub(crate) fn state_of(path: &Path) -> Option<(u64, u64)> {
     let (run, number) = path.filename()?.split_once('-')?;
     Some((run.parse().ok()?, number.parse().ok()?))
 }
 
-/// The name of a file of the log.
+/// Returns the object name of a sealed file, derived from its number and checksum.
 pub(crate) fn data(file: &BaseFile) -> Path {
     Path::from(format!("{DATA}/{:016x}-{:016x}", file.number, file.sum))
 }
 
-/// An object of ours, ready to be stored.
+/// Encodes a control object: the checksummed header followed by `body`.
 pub(crate) fn seal_up(kind: Kind, WriteId(id): WriteId, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; HEAD];
     bytes[..8].copy_from_slice(MAGIC);
@@ -94,7 +97,8 @@ pub(crate) fn seal_up(kind: Kind, WriteId(id): WriteId, body: &[u8]) -> Vec<u8> 
     bytes
 }
 
-/// Which of ours begins with these bytes, and whose try it is.
+/// Parses a control object's kind and write id from its header. Returns `None` if the bytes are not
+/// a valid header.
 fn known(head: &[u8]) -> Option<(Kind, WriteId)> {
     let head: &[u8; HEAD] = head.first_chunk()?;
     let field =
@@ -105,7 +109,7 @@ fn known(head: &[u8]) -> Option<(Kind, WriteId)> {
     Some((kind, WriteId(u128::from_le_bytes(*head[16..].first_chunk()?))))
 }
 
-/// What one of ours has, if it is whole.
+/// Returns the kind and body of a control object, or `None` if its length or a checksum is wrong.
 pub(crate) fn open(bytes: &Bytes) -> Option<(Kind, Bytes)> {
     let (kind, _) = known(bytes)?;
     let body = bytes.slice(HEAD..);
@@ -114,7 +118,8 @@ pub(crate) fn open(bytes: &Bytes) -> Option<(Kind, Bytes)> {
     (len == body.len() as u64 && crc == crc32c::crc32c(&body)).then_some((kind, body))
 }
 
-/// What an object of a log is. What is neither of ours nor a cut is for the log to refuse.
+/// Classifies a log object. Anything that is not a valid control object is treated as a WAL chunk,
+/// which is validated on replay.
 pub(crate) fn read_entry(bytes: Bytes) -> Entry {
     match open(&bytes) {
         Some((Kind::Fence, _)) => Entry::Fence,
@@ -123,15 +128,14 @@ pub(crate) fn read_entry(bytes: Bytes) -> Entry {
     }
 }
 
-/// Where a restore begins.
+/// The starting point of a restore: a local checkpoint, its segments and a catalog snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct State {
-    /// The first object of the log that is needed beside it.
+    /// Number of the first log object to replay on top of this checkpoint.
     pub from: u64,
-    /// Where the files are that the checkpoint names.
+    /// Object name of each segment that the checkpoint references, by file number.
     pub files: BTreeMap<u64, String>,
     pub checkpoint: Bytes,
-    /// What has to be known beside the journal.
     pub beside: Bytes,
 }
 
@@ -143,12 +147,13 @@ struct StateHead {
 }
 
 impl State {
-    /// A line of JSON, then the checkpoint, then the rest.
+    /// Encodes the remote checkpoint as one line of JSON, the local checkpoint, and the catalog
+    /// snapshot.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let State { from, files, checkpoint, beside } = self;
         let head =
             StateHead { from: *from, checkpoint_bytes: checkpoint.len(), files: files.clone() };
-        let mut bytes = serde_json::to_vec(&head).expect("plain data with text keys is JSON");
+        let mut bytes = serde_json::to_vec(&head).expect("a checkpoint header serializes to JSON");
         bytes.push(b'\n');
         bytes.extend(checkpoint);
         bytes.extend(beside);
@@ -168,27 +173,29 @@ impl State {
     }
 }
 
-/// A name for one try, that no other has.
+/// Returns a random id that identifies one write attempt.
 pub(crate) fn random() -> WriteId {
     let half = |salt: u8| u128::from(RandomState::new().hash_one(salt));
     WriteId(half(0) << 64 | half(1))
 }
 
-/// Creates an object, if there is none.
+/// Makes one attempt to create an object if it does not exist. After an error or timeout the
+/// outcome is unknown.
 pub(crate) async fn create(store: &Store, at: &Path, payload: PutPayload) -> Created {
     let put = store.put_opts(at, payload, PutMode::Create.into());
     match tokio::time::timeout(REQUEST_TIMEOUT, put).await {
         Ok(Ok(_)) => Created::Yes,
         Ok(Err(Error::AlreadyExists { .. } | Error::Precondition { .. })) => Created::Exists,
         Ok(Err(error)) => {
-            tracing::debug!(%at, %error, "a store did not say whether it has an object");
+            tracing::debug!(%at, %error, "creating an object failed; it may or may not exist");
             Created::Silence
         }
         Err(_) => Created::Silence,
     }
 }
 
-/// What an object is; asked until the store says it.
+/// Reads an object's header to learn whether it is a fence or which write created it. Returns
+/// `None` if the object does not exist, and retries on any other error.
 pub(crate) async fn look(store: &Store, at: &Path) -> Option<Object> {
     loop {
         let head = store.get_range(at, 0..HEAD as u64);
@@ -197,19 +204,24 @@ pub(crate) async fn look(store: &Store, at: &Path) -> Option<Object> {
                 return Some(match known(&head) {
                     Some((Kind::Fence, _)) => Object::Fence,
                     Some((_, id)) => Object::Batch(id),
-                    // What is no cut is not ours either.
+                    // An unrecognized object gets write id 0, which matches none of this broker's
+                    // writes.
                     None => Object::Batch(WriteId(Cut::id(&head).unwrap_or(0))),
                 });
             }
             Ok(Err(Error::NotFound { .. })) => return None,
-            Ok(Err(error)) => tracing::warn!(%at, %error, "a store does not say what it has"),
-            Err(_) => tracing::warn!(%at, "a store does not answer"),
+            Ok(Err(error)) => {
+                tracing::warn!(%at, %error, "failed to read an object header from the object store; retrying")
+            }
+            Err(_) => {
+                tracing::warn!(%at, "timed out reading an object header from the object store; retrying")
+            }
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Creates an object under a name that nobody else has; asked until it is there. Whether it is ours.
+/// Creates an object, retrying until it exists. Returns `false` if another writer created it first.
 pub(crate) async fn put(store: &Store, at: &Path, id: WriteId, bytes: PutPayload) -> bool {
     loop {
         if create(store, at, bytes.clone()).await == Created::Yes {

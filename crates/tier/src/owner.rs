@@ -1,10 +1,10 @@
-//! Who writes to a place.
+//! Ownership of a remote storage location.
 //!
-//! Each start of a broker begins a log of its own there, after it has ended the one before. It may do so where that one
-//! was its own: a small file beside its journal says so. Whoever went on with a log elsewhere has begun another one, so the
-//! former owner finds that it is none any more.
+//! On each start a broker fences the previous log generation and begins a new one. It may do so
+//! only if a local ownership file shows that the previous generation was its own. A broker that
+//! restores the log elsewhere begins a newer generation, so the former owner is rejected.
 //!
-//! Law: where a log was begun, the one before has its end.
+//! Invariant: a generation is begun only after the previous one is fenced.
 
 use crate::objects::{
     self, Kind, LOGS, PAUSE, STATES, State, create, entry, look, open, put, random, seal_up,
@@ -21,62 +21,55 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 use std::{fs, io};
 
-/// Name of the file that says which logs a broker has begun, beside its journal.
+/// Name of the file in the journal directory that records which remote log generations this broker
+/// owns.
 pub const OWNER_FILE: &str = "shipped-to";
 
-/// Why a broker cannot write to a place.
+/// Why a broker cannot begin a log generation at a storage location.
 #[derive(Debug, thiserror::Error)]
 pub enum OwnerError {
-    /// Somebody else's log is there.
+    /// The location holds another broker's log.
     #[error(
-        "the log at {place} is that of {who}, and not this broker's; choose a place that is empty, or go on with \
-         that log on an empty machine: danube up --restore-from {place}"
+        "the log at {place} belongs to {who}, not to this broker; choose an empty location, \
+         or restore that log on an empty machine: danube up --restore-from {place}"
     )]
     Taken {
-        /// Where.
         place: String,
-        /// Who has begun it, and when.
+        /// The owner's host and start time, as text for the error message.
         who: String,
     },
-    /// There is none, and there was one.
+    /// The location is empty although this broker has written a log there.
     #[error(
-        "{place} has no log, and this broker has begun one there; is its volume mounted? If it was emptied on purpose, \
-         remove {}, and another one begins", path.display()
+        "{place} has no log, although this broker began one there; check that its volume is \
+         mounted. If it was emptied on purpose, remove {} to begin a new log", path.display()
     )]
     Missing {
-        /// Where.
         place: String,
-        /// The file that says so.
+        /// Path of the local ownership file.
         path: PathBuf,
     },
-    /// The store refuses.
-    #[error("the store does not say what it has: {0}")]
+    #[error("failed to read the log's owner from the object store: {0}")]
     Store(#[from] Error),
-    /// This machine's disk refuses.
     #[error("cannot write {}: {error}", path.display())]
-    Disk {
-        /// The file.
-        path: PathBuf,
-        /// What the system says.
-        error: io::Error,
-    },
+    Disk { path: PathBuf, error: io::Error },
 }
 
-/// A log that was begun, by whom it was.
+/// Identifies a log generation's ownership claim by generation number and write id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Claim {
     log: u64,
     id: String,
 }
 
-/// What the file says: the last log that this broker has begun there, or was about to, and the one before.
+/// Content of the local ownership file: the generation that this broker last began, or was about to
+/// begin, and the one before it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Owned {
     place: String,
     claims: Vec<Claim>,
 }
 
-/// What the first object of a log says.
+/// Body of an ownership claim: the owner's host name and the start time in Unix milliseconds.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Who {
     pub host: String,
@@ -84,7 +77,6 @@ pub(crate) struct Who {
 }
 
 impl Who {
-    /// Reads the body of a claim.
     pub(crate) fn read(body: &[u8]) -> Option<Who> {
         serde_json::from_slice(body).ok()
     }
@@ -97,7 +89,8 @@ impl Claim {
 }
 
 impl Owned {
-    /// What `dir` says of `place`.
+    /// Reads the ownership file in `dir`. Returns no claims if it is missing, unreadable or for
+    /// another location.
     fn read(dir: &std::path::Path, place: &str) -> Owned {
         let read = fs::read(dir.join(OWNER_FILE)).ok();
         let owned = read.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -109,7 +102,7 @@ impl Owned {
     fn write(&self, dir: &std::path::Path) -> Result<(), OwnerError> {
         let path = dir.join(OWNER_FILE);
         let temporary = path.with_extension("new");
-        let bytes = serde_json::to_vec(self).expect("plain data with text keys is JSON");
+        let bytes = serde_json::to_vec(self).expect("the ownership file serializes to JSON");
         let written = fs::write(&temporary, bytes)
             .and_then(|()| fs::File::open(&temporary)?.sync_all())
             .and_then(|()| fs::rename(&temporary, &path))
@@ -118,11 +111,12 @@ impl Owned {
     }
 }
 
-/// The last log that anybody has begun.
+/// Returns the number of the newest log generation in the object store.
 pub(crate) async fn newest(store: &Store) -> Result<Option<u64>, Error> {
     let listed = store.list_with_delimiter(Some(&Path::from(LOGS))).await?.common_prefixes;
     let listed = listed.iter().filter_map(|path| path.filename()?.parse::<u64>().ok()).max();
-    // Lists may lag; and a directory may be there without its claim, where a broker died between the two.
+    // Listings may lag, and a crash may leave a generation's directory without its claim, so probe
+    // the claims directly.
     let mut next = listed.unwrap_or(0).max(1);
     while look(store, &entry(next, 0)).await.is_some() {
         next += 1;
@@ -130,7 +124,7 @@ pub(crate) async fn newest(store: &Store) -> Result<Option<u64>, Error> {
     Ok((next > 1).then_some(next - 1))
 }
 
-/// The newest state that there is, with its log and when it was stored.
+/// Returns the newest readable remote checkpoint with its generation and upload time.
 pub(crate) async fn newest_state(store: &Store) -> Result<Option<(u64, SystemTime, State)>, Error> {
     let states = store.list(Some(&Path::from(STATES))).map_ok(|object| object.location);
     let states: BTreeSet<Path> = states.try_collect().await?;
@@ -141,17 +135,20 @@ pub(crate) async fn newest_state(store: &Store) -> Result<Option<(u64, SystemTim
         let state = open(&bytes).filter(|(kind, _)| *kind == Kind::State);
         match state.and_then(|(_, body)| State::decode(&body)) {
             Some(state) => return Ok(Some((run, stored, state))),
-            None => tracing::warn!(%path, "a state of a log is damaged; an earlier one is taken"),
+            None => {
+                tracing::warn!(%path, "a remote checkpoint is damaged; falling back to an earlier one")
+            }
         }
     }
     Ok(None)
 }
 
-/// Ends log `run`: nothing counts that its owner adds from now on.
+/// Fences a log generation by creating a fence object at its first free number. Anything that its
+/// owner uploads afterwards is ignored.
 pub(crate) async fn seal(store: &Store, run: u64) -> Result<(), Error> {
     let begun = newest_state(store).await?.filter(|(of, ..)| *of == run);
     let from = begun.map_or(1, |(.., state)| state.from);
-    // What was deleted is below where a restore begins.
+    // Start at the checkpoint, because garbage collection may have deleted earlier objects.
     let known = pack::first_missing(store, run, from).await?.saturating_sub(1);
     let fence = seal_up(Kind::Fence, WriteId(0), &[]);
     let (mut heir, mut ask) = Heir::after(known);
@@ -175,10 +172,12 @@ pub(crate) async fn seal(store: &Store, run: u64) -> Result<(), Error> {
     }
 }
 
-/// Begins a log at `place` for the broker whose journal is in `dir`, and ends the one before; its number.
+/// Fences the previous log generation at `location`, begins a new one for the broker whose journal
+/// is in `dir`, and returns its number.
 ///
 /// # Errors
-/// See [`OwnerError`].
+/// Fails if another broker owns the location, if this broker's log has disappeared from it, or on
+/// an I/O error.
 pub async fn begin(
     store: &Store,
     place: &str,
@@ -204,18 +203,21 @@ pub async fn begin(
         before.push(claim);
     }
     let (run, id) = (newest.unwrap_or(0) + 1, random());
-    // First here: a process that dies in between is the owner of either.
+    // Record the claim locally first, so that after a crash between the two writes this broker owns
+    // whichever generation is newest.
     owned.claims = before;
     owned.claims.push(Claim::new(run, id));
     owned.write(dir)?;
-    let who = serde_json::to_vec(&Who { host: host(), at: now_ms }).expect("plain data is JSON");
+    let who =
+        serde_json::to_vec(&Who { host: host(), at: now_ms }).expect("a claim serializes to JSON");
     match put(store, &entry(run, 0), id, seal_up(Kind::Claim, id, &who).into()).await {
         true => Ok(run),
         false => Err(taken(store, place, run).await),
     }
 }
 
-/// Notes in `dir` that whoever has its journal may go on with log `run`, which has its end.
+/// Writes the ownership file in `dir`, so that the broker using that directory may continue after
+/// the fenced `generation`.
 pub(crate) async fn inherit(
     store: &Store,
     place: &str,
@@ -229,9 +231,9 @@ pub(crate) async fn inherit(
 async fn taken(store: &Store, place: &str, run: u64) -> OwnerError {
     let read = async { store.get(&entry(run, 0)).await.ok()?.bytes().await.ok() }.await;
     let who = read.and_then(|bytes| Who::read(&open(&bytes)?.1));
-    let who = who.map_or("somebody else".to_owned(), |who| {
+    let who = who.map_or("an unknown broker".to_owned(), |who| {
         let at = danube_core::position::Rfc3339(danube_core::WallMs(who.at));
-        format!("a broker on {}, which began it at {at}", who.host)
+        format!("a broker on {} (started at {at})", who.host)
     });
     OwnerError::Taken { place: place.to_owned(), who }
 }

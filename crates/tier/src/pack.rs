@@ -1,9 +1,10 @@
-//! Small objects of a log are stored once more, together, so that a restore takes few requests.
+//! Packs small log objects into larger ones, so that a restore needs few requests.
 //!
-//! A log whose publishes wait for the store makes an object for each round trip: hundreds of thousands before a journal file is
-//! full. What this leaves to others: when an object counts, and what it has.
+//! When publishes wait for the object store, every round trip creates an object: hundreds of
+//! thousands per journal file.
 //!
-//! Law: a pack is a copy. It has only objects that count, and nothing is lost with it.
+//! Invariant: a pack is a redundant copy of committed objects. Losing one only slows a restore
+//! down.
 
 use crate::objects::{Kind, PACKS, create, entry, open, random, seal_up};
 use crate::place::Store;
@@ -16,40 +17,46 @@ use std::future::ready;
 use std::ops::RangeInclusive;
 use tokio::task::JoinSet;
 
-/// Objects of a small pack. Those of several small ones make a large one once they have so many bytes.
+/// Log objects per small pack.
 const OBJECTS: u64 = 64;
+/// Accumulated size at which the objects of several small packs are written again as one large
+/// pack.
 const BYTES: usize = 2 << 20;
-/// A larger object is worth a request of its own.
+/// Log objects above this size are not packed; fetching them individually is efficient enough.
 const OBJECT_BYTES_MAX: usize = 256 << 10;
-/// Fewer objects are not worth a pack.
+/// Minimum number of log objects for which a large pack is written.
 const OBJECTS_MIN: u64 = 4;
-/// Packs that are under way at a time; one more is left out.
+/// Maximum concurrent pack uploads. Further packs are skipped.
 const WRITES_MAX: usize = 8;
-/// Requests at a time for what objects have, and for whether they are there.
+/// Concurrent GET requests while reading a log generation.
 const READS: usize = 16;
+/// Concurrent HEAD requests while searching for the end of a log generation.
 const LOOKS: usize = 32;
 
-/// Numbers of objects of one log.
+/// A range of object numbers within one log generation.
 type Numbers = RangeInclusive<u64>;
 
-/// The last number comes first, so that a list from an offset has all that reach an object.
+/// Returns a pack's object name. The last object number comes first, so that a listing from an
+/// offset finds every pack that extends to that object or beyond.
 fn name(run: u64, numbers: &Numbers) -> Path {
     Path::from(format!("{PACKS}/{run:010}/{:020}-{:020}", numbers.end(), numbers.start()))
 }
 
-/// What the names of packs are above that reach object `number` of log `run`, or are of a later log.
+/// Returns the listing offset that sorts before all packs ending at or after object `number` of
+/// `generation`, and before those of later generations.
 pub(crate) fn reaching(run: u64, number: u64) -> Path {
     name(run, &(0..=number))
 }
 
-/// Packs the objects of one log.
+/// Collects the committed objects of one log generation and uploads them as packs.
 pub(crate) struct Packer {
     store: Store,
     run: u64,
-    /// The objects that are in no large pack, each behind its length, and the number of the first.
+    /// Length-prefixed log objects that are not yet in a large pack.
     objects: Vec<u8>,
+    /// Number of the first log object in `objects`.
     first: u64,
-    /// Number and place of the first that is in no pack at all.
+    /// Number and byte offset in `objects` of the first log object that is not in any pack.
     loose: (u64, usize),
     writes: JoinSet<()>,
 }
@@ -59,7 +66,8 @@ impl Packer {
         Packer { store, run, objects: Vec::new(), first: 1, loose: (1, 0), writes: JoinSet::new() }
     }
 
-    /// Takes the next object that counts; the bytes that are stored because of it.
+    /// Adds the next committed log object. Returns the size of the pack upload that this started,
+    /// or 0.
     pub(crate) fn add(&mut self, number: u64, object: &PutPayload) -> u64 {
         let len = object.content_length();
         if len > OBJECT_BYTES_MAX {
@@ -77,7 +85,8 @@ impl Packer {
         self.write(first..=number, at)
     }
 
-    /// Makes a large pack of all up to `last`, and begins anew with `next`.
+    /// Uploads the buffered objects up to `last` as a large pack and restarts at object `next`.
+    /// Returns the pack's size, or 0 if it was skipped.
     fn close(&mut self, last: u64, next: u64) -> u64 {
         let is_worth = last + 1 - self.first >= OBJECTS_MIN;
         let bytes = if is_worth { self.write(self.first..=last, 0) } else { 0 };
@@ -85,7 +94,8 @@ impl Packer {
         bytes
     }
 
-    /// Tries once: without it a restore only takes longer.
+    /// Starts one attempt to upload a pack and returns its size. There is no retry, because a
+    /// missing pack only slows a restore down.
     fn write(&mut self, numbers: Numbers, at: usize) -> u64 {
         while self.writes.try_join_next().is_some() {}
         if self.writes.len() >= WRITES_MAX {
@@ -100,7 +110,8 @@ impl Packer {
     }
 }
 
-/// The packs of log `run` that reach object `from`, or come after it; by their last numbers.
+/// Lists the packs of `generation` that end at or after object `from`, sorted by last object
+/// number.
 async fn list(store: &Store, run: u64, from: u64) -> Result<Vec<Numbers>, Error> {
     let below = Path::from(format!("{PACKS}/{run:010}"));
     let numbers = |path: &Path| {
@@ -114,9 +125,9 @@ async fn list(store: &Store, run: u64, from: u64) -> Result<Vec<Numbers>, Error>
     Ok(packs)
 }
 
-/// The first object of log `run` that is missing, from `from` on.
+/// Returns the first object number at or after `from` that does not exist in `generation`.
 pub(crate) async fn first_missing(store: &Store, run: u64, from: u64) -> Result<u64, Error> {
-    // To list the log would take as long as it is.
+    // Skip ahead by packs, because listing the log objects takes time proportional to their number.
     let from = list(store, run, from).await?.last().map_or(from, |it| it.end().saturating_add(1));
     let looks = futures::stream::iter(from..u64::MAX).map(|number| async move {
         match store.head(&entry(run, number)).await {
@@ -129,13 +140,14 @@ pub(crate) async fn first_missing(store: &Store, run: u64, from: u64) -> Result<
     missing.next().await.unwrap_or(Ok(u64::MAX))
 }
 
-/// The objects of log `run` from `from` on, each with its number. Behind the last one comes `NotFound`.
+/// Streams the objects of `generation` with their numbers, starting at `from` and using packs where
+/// possible. Yields `NotFound` after the last object.
 pub(crate) async fn objects(
     store: &Store,
     run: u64,
     from: u64,
 ) -> Result<BoxStream<'static, Result<(u64, Bytes), Error>>, Error> {
-    // From the end, so that a large pack is taken instead of its small ones.
+    // Choose from the end, so that a large pack is preferred to the small packs that it covers.
     let (mut chosen, mut below) = (Vec::new(), u64::MAX);
     for pack in list(store, run, from).await?.into_iter().rev() {
         if *pack.end() < below {
@@ -147,16 +159,22 @@ pub(crate) async fn objects(
     let reads = std::iter::repeat_with(move || {
         let numbers = chosen.pop_if(|pack| *pack.start() <= next).unwrap_or(next..=next);
         next = numbers.end().saturating_add(1);
-        // A task, so that it goes on while the ones before are worked on.
+        // Spawn a task, so that the read proceeds while the caller handles earlier objects.
         let mut read = JoinSet::new();
         read.spawn(self::read(store.clone(), run, numbers));
-        async move { read.join_next().await.expect("one was begun").expect("reading ends") }
+        async move {
+            read.join_next()
+                .await
+                .expect("a read task was spawned")
+                .expect("the read task does not panic")
+        }
     });
     let read = futures::stream::iter(reads).buffered(READS).flat_map(futures::stream::iter);
     Ok(read.try_filter(move |(number, _)| ready(*number >= from)).boxed())
 }
 
-/// These objects: from their pack, or else one by one, up to the first error.
+/// Reads a range of log objects from their pack. If the pack is unusable, reads them individually
+/// up to the first error.
 async fn read(store: Store, run: u64, numbers: Numbers) -> Vec<Result<(u64, Bytes), Error>> {
     let get = async |at: Path| store.get(&at).await?.bytes().await;
     if numbers.start() < numbers.end() {
@@ -164,7 +182,7 @@ async fn read(store: Store, run: u64, numbers: Numbers) -> Vec<Result<(u64, Byte
         match pack.and_then(|pack| unpack(&pack, &numbers)) {
             Some(objects) => return numbers.zip(objects).map(Ok).collect(),
             None => {
-                tracing::warn!(at = %name(run, &numbers), "a pack cannot be read; its objects are")
+                tracing::warn!(at = %name(run, &numbers), "failed to read a pack; falling back to individual objects")
             }
         }
     }
@@ -195,7 +213,7 @@ mod tests {
     use object_store::memory::InMemory;
     use std::sync::Arc;
 
-    /// A log of objects of these lengths, with its packs.
+    /// Stores and packs log objects of the given lengths.
     async fn shipped(lens: impl IntoIterator<Item = usize>) -> (Store, Vec<(u64, Bytes)>) {
         let store: Store = Arc::new(InMemory::new());
         let (mut packer, mut all) = (Packer::new(store.clone(), 3), Vec::new());
@@ -218,7 +236,7 @@ mod tests {
     async fn a_long_log_of_small_objects_is_read_from_few_packs() {
         let lens = (0..5_000).map(|at| if at == 100 { OBJECT_BYTES_MAX + 1 } else { 1_020 });
         let (store, all) = shipped(lens).await;
-        // Whatever is not needed is taken away: all but 15 packs and 36 objects.
+        // Delete everything that the read should not need, leaving 15 packs and 36 objects.
         let large = [1..=100, 102..=2_149, 2_150..=4_197];
         let packs = list(&store, 3, 1).await.expect("lists");
         let (needed, needless): (Vec<_>, Vec<_>) =

@@ -1,10 +1,9 @@
-//! Where a store is, and how to get in.
+//! Locations and credentials of remote storage.
 //!
-//! A place is spelled as a URL (`s3://bucket/prefix`, `file:///mnt/shared`), or as a backend, a root and options, as
-//! the existing product has them in flags and manifests. Credentials that are not given are looked for where the
-//! tools of that cloud look: the environment, files, the machine's own identity.
-//!
-//! Law: an option that is not known, or not for this backend, is refused, and no secret is printed.
+//! A location is a URL (`s3://bucket/prefix`, `file:///mnt/shared`), or a backend, root and options
+//! as in the flags and manifests of the upstream Danube project. Credentials that are not given
+//! come from the cloud's usual sources: environment, files or instance identity. Unknown options
+//! are rejected, and secrets are never printed.
 
 mod profile;
 
@@ -23,36 +22,38 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest wait for a connection, and for an answer.
+/// Timeout for connecting to the object store.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a request is repeated that got no answer, or one that says to come back, and for how long.
+/// Maximum retries of an object store request that timed out or failed with a retryable status.
 const RETRIES_MAX: usize = 3;
+/// Total time after which an object store request is no longer retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An opened store, with everything below the place's root.
+/// An open object store client whose paths are relative to the storage location's root.
 pub type Store = Arc<dyn ObjectStore>;
 
-/// What kind of store it is.
+/// The kind of remote storage service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Backend {
-    /// S3, and what speaks it.
+    /// Amazon S3 or an S3-compatible server.
     S3,
     /// Google Cloud Storage.
     Gcs,
     /// Azure Blob Storage.
     Azblob,
-    /// A directory that all brokers see.
+    /// A directory that all brokers have mounted.
     Filesystem,
 }
 
-/// Its name, how its URLs begin, and its options with what the store's library calls them.
+/// A backend, its name, its URL scheme, and its options paired with their `object_store` config
+/// keys.
 type Row = (Backend, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
-/// Stands for options that the library has no name for: a profile is read here, and a bucket needs no project.
+/// Marks an option that is not passed to `object_store`: AWS profiles are resolved in this crate,
+/// and a GCS bucket needs no project.
 const ELSEWHERE: &str = "";
 
-/// All of them.
 const BACKENDS: [Row; 4] = [
     (
         Backend::S3,
@@ -96,32 +97,27 @@ const BACKENDS: [Row; 4] = [
     (Backend::Filesystem, "filesystem", "file", &[]),
 ];
 
-/// An option that is none of the store: what is promised of it. The catalog knows it.
+/// Option that sets the durability level. It is accepted for every backend but interpreted by the
+/// catalog.
 const PROMISE: &str = "persistence";
 
-/// Where a store is.
+/// Address of remote storage, with the options and credentials needed to open it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Place {
     backend: Backend,
-    /// A bucket, with what all names in it begin with, if anything; or a directory.
+    /// A bucket with an optional key prefix, or an absolute directory path.
     root: String,
     options: BTreeMap<String, String>,
 }
 
-/// Why a place cannot be used.
+/// Why a storage location cannot be parsed or opened.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
-    /// It cannot be one.
+    /// The storage URL, root or an option is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// There is nothing.
-    #[error("the store at {place} cannot be opened: {why}")]
-    Closed {
-        /// Where.
-        place: String,
-        /// What the library or the system says.
-        why: String,
-    },
+    #[error("cannot open the object store at {place}: {why}")]
+    Closed { place: String, why: String },
 }
 
 impl Backend {
@@ -130,7 +126,7 @@ impl Backend {
         (row.1, row.2, row.3)
     }
 
-    /// Its name in flags and manifests.
+    /// Returns the backend's name as used in flags and manifests.
     pub fn as_str(self) -> &'static str {
         self.row().0
     }
@@ -144,7 +140,7 @@ impl FromStr for Backend {
         found.ok_or_else(|| {
             let names = BACKENDS.map(|row| row.1).join(", ");
             PlaceError::Invalid(format!(
-                "`{}` is no backend; there are {names}",
+                "unknown storage backend `{}`; expected one of {names}",
                 text.escape_debug()
             ))
         })
@@ -152,17 +148,18 @@ impl FromStr for Backend {
 }
 
 impl Place {
-    /// Reads a URL such as `s3://bucket/prefix`, `gs://bucket`, `az://container/prefix` or `file:///mnt/shared`.
+    /// Parses a URL such as `s3://bucket/prefix`, `gs://bucket`, `az://container/prefix` or
+    /// `file:///mnt/shared`.
     ///
     /// # Errors
-    /// [`PlaceError::Invalid`], as [`Place::new`].
+    /// [`StorageLocationError::Invalid`] if the scheme, root or an option is invalid.
     pub fn parse(url: &str, options: BTreeMap<String, String>) -> Result<Place, PlaceError> {
         let (scheme, root) = url.split_once("://").unwrap_or_default();
         let found = BACKENDS.iter().find(|row| row.2 == scheme).map(|row| row.0);
         let backend = found.ok_or_else(|| {
             PlaceError::Invalid(format!(
-                "`{}` is no place for a log; give one such as s3://bucket/prefix, gs://bucket/prefix, \
-                 az://container/prefix or file:///mnt/shared",
+                "`{}` is not a storage URL; give one such as s3://bucket/prefix, \
+                 gs://bucket/prefix, az://container/prefix or file:///mnt/shared",
                 redact_url(url).escape_debug()
             ))
         })?;
@@ -170,10 +167,12 @@ impl Place {
         place.check_text().map(|()| place)
     }
 
-    /// A place by its backend, with `root` as that calls it; a URL of this backend does as well.
+    /// Creates a storage location. `root` is a bucket with an optional prefix, an absolute path, or
+    /// a URL of this backend.
     ///
     /// # Errors
-    /// [`PlaceError::Invalid`], naming what cannot be.
+    /// [`StorageLocationError::Invalid`] if the root does not fit the backend or an option is
+    /// unknown.
     pub fn new(
         backend: Backend,
         root: &str,
@@ -184,7 +183,7 @@ impl Place {
             Some((own, rest)) if own == scheme => rest,
             Some(_) => {
                 return Err(PlaceError::Invalid(format!(
-                    "root `{}` is not of backend {name}, whose URLs begin with {scheme}://",
+                    "root `{}` does not match backend {name}, whose URLs begin with {scheme}://",
                     redact_url(root).escape_debug()
                 )));
             }
@@ -210,7 +209,7 @@ impl Place {
         {
             let known: Vec<&str> = known.iter().map(|(own, _)| *own).collect();
             let there = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            // What does not look like a name may be a mistyped key.
+            // Text that does not look like an option name may be a mistyped secret, so redact it.
             let is_name = option.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
             let option = if is_name { option } else { REDACTED };
             return Err(PlaceError::Invalid(format!(
@@ -220,11 +219,12 @@ impl Place {
         Ok(Place { backend, root: root.trim_end_matches('/').to_owned(), options })
     }
 
-    /// Refuses text that cannot stand in an HTTP request, on which the store's library would panic.
-    /// It is for places that a user has just typed; a stored one has already served requests.
+    /// Rejects bucket names and option values that are invalid in an HTTP request, because
+    /// `object_store` would panic on them. Call it on new user input; a stored location has already
+    /// served requests.
     ///
     /// # Errors
-    /// [`PlaceError::Invalid`], naming the option but not its value.
+    /// [`StorageLocationError::Invalid`], naming the option but not its value.
     pub fn check_text(&self) -> Result<(), PlaceError> {
         if self.backend == Backend::Filesystem {
             return Ok(());
@@ -239,7 +239,10 @@ impl Place {
             text.chars().all(is_allowed) && text.contains("://") && text.parse().is_ok_and(is_http)
         };
         if !is_label(self.root.split('/').next().unwrap_or_default()) {
-            return refuse("the name of a bucket", "has only letters, digits, `-`, `_` and `.`");
+            return refuse(
+                "the name of a bucket",
+                "may have only letters, digits, `-`, `_` and `.`",
+            );
         }
         for (name, value) in &self.options {
             let rule = match name.as_str() {
@@ -256,30 +259,31 @@ impl Place {
         Ok(())
     }
 
-    /// What kind of store it is.
     pub fn backend(&self) -> Backend {
         self.backend
     }
 
-    /// The bucket with a prefix, or the directory.
+    /// Returns the bucket with its key prefix, or the directory path.
     pub fn root(&self) -> &str {
         &self.root
     }
 
-    /// How to get in.
+    /// Returns the backend options, which may include credentials.
     pub fn options(&self) -> &BTreeMap<String, String> {
         &self.options
     }
 
-    /// Opens it. Nothing is asked of the store yet.
+    /// Creates the object store client. Sends no request.
     ///
     /// # Errors
-    /// [`PlaceError::Closed`]: a directory that is not there, credentials that cannot be read.
+    /// [`StorageLocationError::OpenFailed`] if the directory does not exist or credentials cannot
+    /// be read.
     pub fn open(&self) -> Result<Store, PlaceError> {
         self.open_with(RETRIES_MAX)
     }
 
-    /// The same for who has nothing better to do than to wait for a store that is just coming up.
+    /// Like [`open`](Self::open), but requests are retried until the retry timeout with no limit on
+    /// attempts. For callers that can wait for an object store that is still starting.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -301,7 +305,8 @@ impl Place {
         let (bucket, prefix) = self.root.split_once('/').unwrap_or((&self.root, ""));
         let built = match self.backend {
             Backend::Filesystem => {
-                // A directory is not made here: a volume that is not mounted would become one on this disk.
+                // Do not create the directory: if its volume is not mounted, data would go to the
+                // local disk.
                 let store = LocalFileSystem::new_with_prefix(if self.root.is_empty() {
                     "/"
                 } else {
@@ -311,7 +316,7 @@ impl Place {
                     Ok(store) => Ok(Arc::new(store.with_fsync(true))),
                     Err(_) if matches!(std::fs::exists(&self.root), Ok(false)) => {
                         Err(self
-                            .closed(&"there is no such directory; mount its volume, or make it"))
+                            .closed(&"there is no such directory; mount its volume or create it"))
                     }
                     Err(error) => Err(self.closed(&with_causes(&error))),
                 };
@@ -351,7 +356,7 @@ impl Place {
         }
     }
 
-    /// `builder` with the options, under the names that the library has for them.
+    /// Applies this location's options to an `object_store` builder.
     fn configured<B, K: FromStr<Err = object_store::Error>>(
         &self,
         builder: B,
@@ -363,7 +368,7 @@ impl Place {
         let profile = profile
             .transpose()
             .map_err(|why| object_store::Error::Generic { store: "profile", source: why.into() })?;
-        // What is given beside it counts.
+        // Explicit options come last and so override the AWS profile.
         for (name, value) in profile.iter().flatten().chain(&self.options) {
             let key = known.iter().find(|(own, _)| own == name).map_or(ELSEWHERE, |(_, key)| *key);
             if key != ELSEWHERE {
@@ -390,8 +395,8 @@ impl Place {
     }
 }
 
-/// Has TLS to stores use the one provider that we build, unless this process has chosen already.
-#[expect(deprecated, reason = "the other provider wants a C build, which deny.toml forbids")]
+/// Installs `ring` as the rustls crypto provider, unless the process already has one.
+#[expect(deprecated, reason = "aws-lc-rs needs a C build, which deny.toml forbids")]
 fn choose_cryptography() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
@@ -408,7 +413,7 @@ fn retry(max_retries: usize) -> RetryConfig {
     RetryConfig { max_retries, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() }
 }
 
-/// As a URL, without options.
+/// Formats the storage location as a URL, without options.
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (_, scheme, _) = self.backend.row();
@@ -416,11 +421,14 @@ impl fmt::Display for Place {
     }
 }
 
-/// Names the options and keeps their values to itself.
+/// Shows option names but not their values, which may be secrets.
 impl fmt::Debug for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let options: Vec<&String> = self.options.keys().collect();
-        f.debug_struct("Place").field("url", &self.to_string()).field("options", &options).finish()
+        f.debug_struct("StorageLocation")
+            .field("url", &self.to_string())
+            .field("options", &options)
+            .finish()
     }
 }
 
@@ -480,7 +488,7 @@ mod tests {
                 "endpoint" => (*name, "http://127.0.0.1:1"),
                 _ => (*name, "Y2FuYXJ5"),
             });
-            // Of those that say the same twice, one is enough.
+            // Skip the options that would load real credentials.
             let given =
                 given.filter(|(name, _)| !name.starts_with("credential") && *name != "profile");
             let place = Place::new(backend, root, options(&given.collect::<Vec<_>>()));

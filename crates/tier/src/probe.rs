@@ -1,9 +1,9 @@
-//! Whether a store keeps its word.
+//! Checks that an object store provides the guarantees that the log relies on.
 //!
-//! Several servers that speak S3 ignore the condition of a create, or let all win who race for one. On such a store two
-//! brokers can both believe that a topic is theirs, so it is tried before it is trusted. The trial leaves nothing behind.
-//!
-//! Law: a check that got no answer did not pass.
+//! Several S3-compatible servers ignore the condition of a create-if-absent, or let all concurrent
+//! creators succeed. Two brokers could then both believe that they own a topic, so an object store
+//! is probed before use. A check that errors or times out counts as failed. The probe deletes its
+//! objects afterwards.
 
 use crate::place::Store;
 use futures::TryStreamExt;
@@ -13,39 +13,39 @@ use object_store::{Error, ObjectStoreExt, PutMode};
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-/// Objects for which several race, and how many race for each.
+/// Rounds of the concurrent-create check.
 const RACES: usize = 3;
+/// Concurrent writers in each round of the concurrent-create check.
 const RACERS: usize = 8;
-/// Longest time for one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
-/// What a range is read of.
+/// Content of the probe's test object.
 const CONTENT: &[u8] = b"0123456789";
 
-/// What a store has to do, in the order in which it is tried.
+/// A behaviour that the probe requires of an object store, in the order checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
-    /// An object that is there is not created again.
+    /// Create-if-absent fails for an existing object.
     Create,
-    /// Of several who create the same object at once, one does.
+    /// Exactly one of several concurrent creates of the same object succeeds.
     Race,
-    /// What was written is read.
+    /// A read returns the bytes that were written.
     Read,
-    /// A part of it is.
+    /// A ranged read returns the requested bytes.
     Range,
-    /// What was written is in the list.
+    /// A newly written object appears in listings.
     List,
-    /// What was deleted is gone.
+    /// A deleted object can no longer be read.
     Delete,
 }
 
-/// All of them, each with what it means for people.
+/// Every probe check with its name and a description for operators.
 const CHECKS: [(Check, &str, &str); 6] = [
-    (Check::Create, "create", "an object that is there is not created again"),
-    (Check::Race, "race", "of eight who create the same object at once, one does"),
-    (Check::Read, "read", "what was written is read"),
-    (Check::Range, "range", "a part of it is read"),
-    (Check::List, "list", "what was written is in the list"),
-    (Check::Delete, "delete", "what was deleted is gone"),
+    (Check::Create, "create", "create-if-absent fails for an existing object"),
+    (Check::Race, "race", "exactly one of eight concurrent creates of an object succeeds"),
+    (Check::Read, "read", "a read returns the bytes that were written"),
+    (Check::Range, "range", "a ranged read returns the requested bytes"),
+    (Check::List, "list", "a new object appears in listings"),
+    (Check::Delete, "delete", "a deleted object can no longer be read"),
 ];
 
 impl Check {
@@ -54,34 +54,32 @@ impl Check {
         (row.1, row.2)
     }
 
-    /// Its name.
     pub fn as_str(self) -> &'static str {
         self.row().0
     }
 
-    /// What it asks of the store.
+    /// Returns a description of the check for operators.
     pub fn about(self) -> &'static str {
         self.row().1
     }
 }
 
-/// What a check found.
+/// Result of one object store probe check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// Which one.
     pub check: Check,
-    /// How long it took.
     pub took: Duration,
-    /// Why it did not pass.
+    /// Why the check failed, or `None` if it passed.
     pub fault: Option<String>,
 }
 
-/// What was found, as far as it was tried: after a check without an answer nothing more is asked.
+/// Results of an object store probe. Checks after the first request error or timeout are not run
+/// and have no entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report(pub Vec<Finding>);
 
 impl Report {
-    /// Why the store cannot be trusted with a log; `None` if it can.
+    /// Returns a summary of the failed checks, or `None` if the object store is safe to use.
     pub fn fault(&self) -> Option<String> {
         let faults = self.0.iter().filter_map(|finding| {
             let fault = finding.fault.as_ref()?;
@@ -92,11 +90,11 @@ impl Report {
     }
 }
 
-/// Why a check did not pass.
+/// Why a probe check failed.
 enum Failed {
-    /// The store does not do what it has to.
+    /// The object store responded but violated the guarantee being checked.
     Wrong(String),
-    /// It gave no answer that tells.
+    /// A request failed or timed out, so the check is inconclusive.
     Silent(String),
 }
 
@@ -106,14 +104,14 @@ impl From<Error> for Failed {
     }
 }
 
-/// Tries all that a log needs of `store`.
+/// Runs all probe checks against `store`, using temporary objects under `probe/`.
 pub async fn probe(store: &Store) -> Report {
     let trial = Trial { store, home: Path::from(format!("probe/{:016x}", random())) };
     let mut findings = Vec::new();
     for (check, ..) in CHECKS {
         let began = Instant::now();
         let ended = tokio::time::timeout(CHECK_TIMEOUT, trial.run(check)).await;
-        let ended = ended.unwrap_or_else(|_| Err(Failed::Silent("it takes too long".to_owned())));
+        let ended = ended.unwrap_or_else(|_| Err(Failed::Silent("timed out".to_owned())));
         let (fault, goes_on) = match ended {
             Ok(()) => (None, true),
             Err(Failed::Wrong(fault)) => (Some(fault), true),
@@ -128,14 +126,14 @@ pub async fn probe(store: &Store) -> Report {
     Report(findings)
 }
 
-/// Nobody else has this name, now or later.
+/// Returns a random number that makes the probe's prefix unique.
 fn random() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
 struct Trial<'a> {
     store: &'a Store,
-    /// Where all of its objects are.
+    /// Prefix of all objects that this probe run writes.
     home: Path,
 }
 
@@ -155,7 +153,7 @@ impl Trial<'_> {
         }
     }
 
-    /// Whether this call made the object.
+    /// Runs create-if-absent and returns whether this call created the object.
     async fn creates(&self, name: &str, content: Vec<u8>) -> Result<bool, Error> {
         let mode = PutMode::Create.into();
         match self.store.put_opts(&self.object(name), content.into(), mode).await {
@@ -171,10 +169,13 @@ impl Trial<'_> {
 
     async fn create(&self) -> Result<(), Failed> {
         if !self.creates("one", CONTENT.to_vec()).await? {
-            return Err(Failed::Wrong("it says that a new object exists already".to_owned()));
+            return Err(Failed::Wrong(
+                "the object store reported that a new object already exists".to_owned(),
+            ));
         }
         if self.creates("one", b"another".to_vec()).await? {
-            let why = "it creates an object that is there, so nothing keeps two brokers apart";
+            let why = "the object store overwrote an existing object despite create-if-absent, so \
+                 brokers cannot be fenced";
             return Err(Failed::Wrong(why.to_owned()));
         }
         Ok(())
@@ -191,11 +192,16 @@ impl Trial<'_> {
             let [winner] = winners[..] else {
                 let count = winners.len();
                 return Err(Failed::Wrong(format!(
-                    "of {RACERS} who created the same object at once, {count} were told that they did"
+                    "{count} of {RACERS} concurrent creates of the same object succeeded; \
+                     exactly one must"
                 )));
             };
             if self.content(&name).await? != winner.to_string().as_bytes() {
-                return Err(Failed::Wrong("who won a race is not who wrote the object".to_owned()));
+                return Err(Failed::Wrong(
+                    "after concurrent creates, the object does not hold the successful writer's \
+                     content"
+                        .to_owned(),
+                ));
             }
         }
         Ok(())
@@ -204,14 +210,16 @@ impl Trial<'_> {
     async fn read(&self) -> Result<(), Failed> {
         match self.content("one").await? == CONTENT {
             true => Ok(()),
-            false => Err(Failed::Wrong("it reads something else than was written".to_owned())),
+            false => {
+                Err(Failed::Wrong("a read returned different bytes than were written".to_owned()))
+            }
         }
     }
 
     async fn range(&self) -> Result<(), Failed> {
         match self.store.get_range(&self.object("one"), 3..7).await? == CONTENT[3..7] {
             true => Ok(()),
-            false => Err(Failed::Wrong("it reads another part than was asked for".to_owned())),
+            false => Err(Failed::Wrong("a ranged read returned the wrong bytes".to_owned())),
         }
     }
 
@@ -221,13 +229,13 @@ impl Trial<'_> {
 
     async fn list(&self) -> Result<(), Failed> {
         let listed = self.listed().await?;
-        // A store that failed in the first race saw no other.
+        // If the first round of the race check failed, later rounds wrote nothing.
         let written = ["one", "race-0"].map(|name| self.object(name));
         match written.into_iter().find(|object| !listed.contains(object)) {
             None => Ok(()),
-            Some(missing) => {
-                Err(Failed::Wrong(format!("`{missing}` was written and is not in the list")))
-            }
+            Some(missing) => Err(Failed::Wrong(format!(
+                "`{missing}` was written but does not appear in the listing"
+            ))),
         }
     }
 
@@ -237,11 +245,12 @@ impl Trial<'_> {
         match self.store.get(&one).await {
             Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error.into()),
-            Ok(_) => Err(Failed::Wrong("what was deleted is still read".to_owned())),
+            Ok(_) => Err(Failed::Wrong("a deleted object can still be read".to_owned())),
         }
     }
 
-    /// Takes away what was written. What cannot be is small, and has a name that says what it was.
+    /// Deletes the probe's objects, ignoring errors. Leftovers are small and recognizable by their
+    /// `probe/` prefix.
     async fn clean(&self) {
         let gone = async {
             let listed = self.listed().await?;

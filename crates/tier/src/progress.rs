@@ -3,22 +3,24 @@
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// How far the store has what was journaled.
+/// How much of the journal has been uploaded to the object store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Shipped {
-    /// Log sequence number of the first frame that cannot be restored from there.
+    /// Log sequence number of the first frame that cannot yet be restored from the object store.
     pub end: u64,
-    /// Objects there, and bytes of them.
+    /// Number of log objects uploaded.
     pub objects: u64,
-    /// Bytes of everything that was stored.
+    /// Total bytes uploaded, including packs, segments and checkpoints.
     pub bytes: u64,
-    /// What was written before this moment can be restored from there; `None` as long as nothing can.
+    /// Everything written before this instant can be restored from the object store. `None` until
+    /// the log is restorable.
     pub safe_at: Option<Instant>,
-    /// For a log with heirs, the [bytes journaled](danube_store::Cutter::bytes_journaled) beyond which so much follows on the newest state
-    /// that a failover would be slow: from there on writers are to wait for the store.
+    /// Backpressure threshold, in total bytes journaled. Beyond it, so much data follows the newest
+    /// remote checkpoint that a failover would be slow, and writers must wait for uploads. `None`
+    /// for a log that does not fail over.
     pub backed_up_at: Option<u64>,
 }
 
-/// What is to be known beside the journal: the answer, if it is another one than before, or if it is wanted in any case.
-/// It may take its time, as it is asked on a thread for that.
+/// Callback that returns the serialized catalog if it has changed since the last call, or always if
+/// the argument is `true`. It runs on a blocking thread and may be slow.
 pub type Beside = Arc<dyn Fn(bool) -> Option<Vec<u8>> + Send + Sync>;

@@ -1,4 +1,5 @@
-//! An object store whose errors contain no credentials. S3, for one, echoes a session token that it refuses.
+//! An object store wrapper that removes credentials from errors. S3, for example, echoes a session
+//! token that it rejects.
 
 use crate::causes::with_causes;
 use crate::place::Store;

@@ -1,10 +1,12 @@
-//! A log made of what was shipped of another, on this machine.
+//! Restores a log from remote storage into a local directory.
 //!
-//! First the log gets its end, so that its owner cannot add to it any more; then the newest state and what came after it
-//! become a directory, which opens as after any crash. Older messages stay in the store and are read from there, so that it
-//! takes no time for a long history; a copy has all of it.
+//! The remote log is fenced first, so that its owner cannot append. The newest remote checkpoint
+//! and the WAL chunks after it are then written to a directory that opens as after a crash. Older
+//! segments stay offloaded, so restore time does not depend on the length of the history; only a
+//! copy downloads them.
 //!
-//! Law: a directory that was not finished is none: what says that there is a log in it is written last, by the caller.
+//! Invariant: an unfinished directory is not a log. The caller writes the marker that makes it one
+//! last.
 
 use crate::away;
 use crate::buffer::{Buffer, BufferError};
@@ -24,91 +26,77 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use tokio::io::AsyncWriteExt;
 
-/// Files that are under way at a time.
+/// Segments downloaded concurrently when copying a log.
 const FILES: usize = 4;
-/// Files at a time of which nothing is read but their ends.
+/// Stubs of offloaded segments created concurrently. Each reads only the first and last bytes of
+/// its segment.
 pub(crate) const NOTES: usize = 64;
-/// An owner that has written so lately may be alive.
+/// An owner that uploaded within this period is assumed to be still running.
 const ALIVE: Duration = Duration::from_mins(1);
 
-/// What becomes of whoever writes to that log.
+/// How a restore treats the broker that currently owns the remote log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
-    /// It is gone, and this machine goes on with its log. One that has written a moment ago is not gone.
+    /// Fence the owner and take over its log, but fail if it has uploaded within the last minute.
     Gone,
-    /// It is not asked: from now on it can add nothing.
+    /// Fence the owner and take over its log, even if it is still running.
     Ended,
-    /// The same, for an heir that only reads what is restored, and begins anew after a crash: nothing is synced.
+    /// Fence the owner and restore into scratch files without fsync. For a successor that only
+    /// reads the result and starts over after a crash.
     Away,
-    /// It goes on, and this is a copy of what it had.
+    /// Leave the owner running and download a full copy of its log.
     Stays,
 }
 
-/// What there is now.
+/// Result of restoring a log from remote storage.
 #[derive(Debug, Clone)]
 pub struct Restored {
-    /// What has to be known beside the journal.
+    /// The newest catalog snapshot stored with the log.
     pub beside: Bytes,
-    /// The latest process start that wrote any of it.
+    /// The highest broker incarnation that wrote to the restored log.
     pub last_start: Incarnation,
-    /// Bytes that were read.
+    /// Bytes downloaded from the object store.
     pub bytes: u64,
 }
 
-/// Why a log cannot be brought back.
+/// Why a log cannot be restored from remote storage.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// There is none.
-    #[error(
-        "there is no log at {0}; is it the right bucket and prefix, and are the options as they were?"
-    )]
+    #[error("there is no log at {0}; check the bucket, the prefix and the storage options")]
     Nothing(String),
-    /// Its owner seems to be alive.
     #[error(
-        "the broker that writes to {place} did so {seconds} s ago, and may be alive. Stop it, or wait for a minute, or \
-         say what is to become of it: --restore-owner ended takes its log away from it, stays makes a copy"
+        "the broker that owns {place} wrote to it {seconds} s ago and may be alive. Stop it \
+         and wait a minute, or pass --restore-owner ended to fence it, or --restore-owner \
+         stays to make a copy"
     )]
     Alive {
-        /// Where.
         place: String,
-        /// How long ago.
+        /// Seconds since the owner's last upload.
         seconds: u64,
     },
-    /// The store refuses.
-    #[error("what was shipped cannot be read: {0}")]
+    #[error("failed to read the log from the object store: {0}")]
     Store(#[from] Error),
-    /// An object is not what it should be.
-    #[error("`{at}` cannot be taken: {error}")]
-    Object {
-        /// Its name.
-        at: Path,
-        /// Why.
-        error: RebuildError,
-    },
-    /// The write buffer has the newest messages, and they cannot be had.
+    #[error("cannot restore from object `{at}`: {error}")]
+    Object { at: Path, error: RebuildError },
+    /// The write buffer, which holds the newest messages, cannot be read.
     #[error(
-        "{0}. Bring it back, or say where it is now with --restore-buffer URL, or go on without what it has: \
-         --restore-buffer none"
+        "{0}. Make the write buffer available, give its new address with --restore-buffer \
+         URL, or restore without its messages: --restore-buffer none"
     )]
     Buffer(#[from] BufferError),
-    /// This machine's disk refuses.
     #[error("cannot write {}: {error}", path.display())]
-    Disk {
-        /// The file.
-        path: PathBuf,
-        /// What the system says.
-        error: io::Error,
-    },
-    /// Who may go on with it cannot be noted.
+    Disk { path: PathBuf, error: io::Error },
+    /// The local ownership file could not be written.
     #[error(transparent)]
     Owner(#[from] OwnerError),
 }
 
-/// Brings the log at `place` back into `dir`, which has none. `buffer` says by what was known beside the journal where a
-/// write buffer is. `progress` hears of the bytes that there are.
+/// Restores the log at `location` into `dir`, which must not contain a log. `buffer` extracts the
+/// write buffer's settings from a catalog snapshot. `progress` receives the number of bytes
+/// downloaded so far.
 ///
 /// # Errors
-/// See [`RestoreError`]; what was written by then is no log.
+/// See [`RestoreError`]. After an error, `dir` does not hold a usable log.
 pub async fn restore(
     store: &Store,
     place: &str,
@@ -121,7 +109,8 @@ pub async fn restore(
     let run = newest(store).await?.ok_or_else(nothing)?;
     check_gone(store, place, owner).await?;
     if owner != Owner::Stays {
-        // Before the states are looked for: one that comes later is of no use to who stores it.
+        // Fence before listing checkpoints: the owner acknowledges no write on the basis of a
+        // checkpoint that it uploads after the fence.
         owner::seal(store, run).await?;
     }
     let (begun, _, state) = newest_state(store).await?.ok_or_else(nothing)?;
@@ -152,7 +141,7 @@ pub async fn restore(
     let mut entries = pack::objects(store, begun, state.from).await?;
     while let Some(found) = entries.next().await {
         let (number, found) = match found {
-            // A copy ends where its owner was just now.
+            // A copy does not fence, so it ends at the owner's latest object.
             Err(Error::NotFound { .. }) if owner == Owner::Stays => break,
             found => found?,
         };
@@ -166,7 +155,7 @@ pub async fn restore(
         }
         progress(bytes);
     }
-    // A copy ends where the store does.
+    // A copy skips the write buffer, because reading it would fence the owner.
     if owner != Owner::Stays
         && let Some(buffer) = buffer(&beside)
     {
@@ -179,10 +168,11 @@ pub async fn restore(
     Ok(Restored { beside, last_start, bytes })
 }
 
-/// What was last known beside any of these logs, each with its place; nothing is changed there.
+/// Returns the most recently uploaded catalog snapshot among `logs`, each given with its location.
+/// Changes nothing in remote storage.
 ///
 /// # Errors
-/// See [`RestoreError`]; `Alive` only with [`Owner::Gone`].
+/// See [`RestoreError`]. `OwnerAlive` occurs only with [`RestoreMode::TakeOverIfIdle`].
 pub async fn newest_beside(
     logs: &[(Store, String)],
     owner: Owner,
@@ -220,16 +210,17 @@ async fn check_gone(store: &Store, place: &str, owner: Owner) -> Result<(), Rest
     Ok(())
 }
 
-/// The names of what is right below the root of `store` and has objects below it.
+/// Lists the top-level prefixes (directories) of `store`.
 ///
 /// # Errors
-/// The store refuses.
+/// Fails if the object store cannot be listed.
 pub async fn prefixes(store: &Store) -> Result<Vec<String>, RestoreError> {
     let listed = store.list_with_delimiter(None).await?.common_prefixes;
     Ok(listed.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
 }
 
-/// How many seconds ago somebody wrote, if that was just now.
+/// Returns the seconds since the last log object was uploaded, if that was within
+/// [`OWNER_ALIVE_WINDOW`].
 async fn written_ago(store: &Store) -> Result<Option<u64>, Error> {
     let listed = store.list(Some(&Path::from(LOGS)));
     let last = listed.try_fold(0, |last, object| async move {
@@ -240,7 +231,8 @@ async fn written_ago(store: &Store) -> Result<Option<u64>, Error> {
     Ok((ago < ALIVE).then_some(ago.as_secs()))
 }
 
-/// Has a file be where it is, and says so on this disk.
+/// Writes a local stub for the segment at `path` that points to the object `at`, instead of
+/// downloading the segment.
 pub(crate) async fn leave(
     store: &Store,
     at: Path,
@@ -250,7 +242,7 @@ pub(crate) async fn leave(
     let (note, path) = (away::stand_in(store, &at).await?, away::note_path(&path));
     let to = path.clone();
     let written = tokio::task::spawn_blocking(move || {
-        // An heir that has died may have left one.
+        // A successor that crashed may have left a stub behind.
         let _ = disk.remove(&to);
         let file = disk.create(&to)?;
         file.write_at(0, &mut [io::IoSlice::new(&note)]).and_then(|()| file.sync_data())

@@ -1,7 +1,9 @@
-//! The log of a broker that has left its cluster: nobody stores a state there any more, so nothing would ever be deleted.
+//! Deletes the remote log of a broker that has left its cluster. No uploader runs garbage
+//! collection there any more.
 //!
-//! Law: only a log that was marked goes, after the grace. That no catalog knows its broker is not enough: it may be another
-//! cluster's.
+//! Invariant: a log is deleted only if it was explicitly marked as retired, and only after the
+//! grace period. Its broker's absence from the catalog is not enough, because the log may belong to
+//! another cluster.
 
 use crate::base::{GRACE, is_kept_for_ever};
 use crate::objects::{DATA, LOGS, PACKS, STATES};
@@ -11,21 +13,23 @@ use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};
 use std::time::SystemTime;
 
-/// An empty object that says since when nobody needs the log beside it.
+/// Name of the empty marker object whose timestamp records when the log was retired.
 const RETIRED: &str = "retired";
 
-/// Marks the log in `store`, all of whose topics are in others.
+/// Marks the remote log in `store` for deletion. All its topics must already have moved to other
+/// brokers.
 ///
 /// # Errors
-/// The store refuses.
+/// Fails if the marker cannot be written.
 pub async fn retire(store: &Store) -> Result<(), Error> {
     store.put(&Path::from(RETIRED), Default::default()).await.map(drop)
 }
 
-/// Deletes the log in `store` if it was marked long enough before `now`; how many objects.
+/// Deletes the remote log in `store`, except fences and claims, if it was retired at least a grace
+/// period before `now`. Returns the number of objects deleted.
 ///
 /// # Errors
-/// The store refuses; the rest goes with the next call.
+/// Stops at the first object store error; the next call deletes the rest.
 pub async fn delete_retired(store: &Store, now: SystemTime) -> Result<usize, Error> {
     match store.head(&Path::from(RETIRED)).await {
         Ok(mark) if SystemTime::from(mark.last_modified) + GRACE <= now => {}
@@ -33,7 +37,7 @@ pub async fn delete_retired(store: &Store, now: SystemTime) -> Result<usize, Err
         Err(error) => return Err(error),
     }
     let mut gone = 0;
-    // States first: none may name what is not there.
+    // Delete checkpoints first, so that none references a missing object.
     for prefix in [STATES, DATA, PACKS, LOGS] {
         let listed: Vec<ObjectMeta> = store.list(Some(&Path::from(prefix))).try_collect().await?;
         for object in listed.iter().filter(|it| prefix != LOGS || !is_kept_for_ever(it)) {
@@ -63,7 +67,7 @@ mod tests {
         let gone = async |graces| delete_retired(&store, SystemTime::now() + graces * GRACE).await;
         assert_eq!(gone(9).await.expect("looks"), 0, "it is not marked");
         retire(&store).await.expect("marked");
-        assert_eq!(gone(0).await.expect("looks"), 0, "somebody may still read it");
+        assert_eq!(gone(0).await.expect("looks"), 0, "the grace period has not passed");
         assert_eq!(gone(1).await.expect("deletes"), others.len());
         for (at, _) in &kept {
             store.head(at).await.expect("it stays");

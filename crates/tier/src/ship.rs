@@ -1,11 +1,11 @@
-//! Shipping: what a broker journals becomes objects, in order, each created once.
+//! Uploads the journal to the object store as a sequence of numbered objects, each created once.
 //!
-//! Which answers of the store count, and when a broker has lost its log to an heir, is decided in
-//! [`danube_core::shipping`]; here the store is asked. A restore begins with a state, which is stored again after so many
-//! bytes (the module `base`), and goes on with the objects since. What this leaves to others: the journal, which is cut
-//! by [`Cutter`], and what has to be known beside it.
+//! This module does the I/O; a state machine in `danube-core` decides which objects are committed
+//! and when the log is fenced. Remote checkpoints are uploaded periodically, and a restore replays
+//! the objects after the newest one.
 //!
-//! Law: what the journal may let go of is in the store; what is called safe can be restored from there.
+//! Invariant: the journal releases only data that is in the object store, and a write reported as
+//! durable can be restored from there.
 
 use crate::away::AwayDisk;
 use crate::away::room::{LocalRetention, StoredFile};
@@ -28,72 +28,76 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Bytes at which an object is cut though more is there.
+/// Size limit of one uploaded WAL chunk.
 const OBJECT_LEN: usize = 4 << 20;
-/// How often it is looked for something new.
+/// How often new journal data is uploaded when no producer waits for it.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The same while somebody waits for it and other objects are under way, or while much comes.
+/// Shorter upload interval, used under heavy load and when a producer waits while other uploads are
+/// in flight.
 const HASTE: Duration = Duration::from_millis(100);
-/// Bytes after which a restore shall begin later, and the time after which it shall in any case.
+/// Uploaded bytes after which a new remote checkpoint is taken.
 const STATE_BYTES: u64 = 256 << 20;
+/// Age at which the newest remote checkpoint is replaced, however little was written.
 const STATE_AGE: Duration = Duration::from_hours(1);
-/// By so many bytes the tail of a log with heirs may be longer than a journal file. An heir takes about 0.4 s for each 100 MB.
+/// Bytes beyond one journal file that may follow the newest remote checkpoint before writers get
+/// backpressure. This bounds failover time: a successor replays 100 MB in about 0.4 s.
 const TAIL_BYTES_OVER: u64 = 32 << 20;
-/// States that follow the last write at that pace. What is old is told by their times, so without them it would stay.
+/// Hourly checkpoints to upload after the last write. Garbage collection measures age against the
+/// newest checkpoint, so an idle log needs them to expire old objects.
 const IDLE_STATES: u8 = 2;
-/// Pause between two looks at what is needed no more: each reads all states of the last hour.
+/// Minimum time between garbage collection runs. Each run reads all remote checkpoints of the last
+/// hour.
 const CLEAN_PAUSE: Duration = Duration::from_mins(10);
 
-/// Why nothing is shipped any more.
+/// Why the uploader has stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ShipError {
-    /// The log has another owner.
-    #[error(
-        "another broker has gone on with this log: there is an end to `{0}` that this one has not made"
-    )]
+    #[error("log `{0}` was fenced by another broker; uploads have stopped")]
     Fenced(Path),
-    /// Somebody writes under our name.
     #[error(
-        "`{0}` is there and is not ours; two brokers write to one log, or the store mixes up objects"
+        "object `{0}` already exists and was not written by this broker; either two brokers \
+         write to the same log or the object store is faulty"
     )]
     Foreign(Path),
-    /// The journal cannot be read.
-    #[error("the journal cannot be shipped: {0}")]
+    #[error("failed to read the journal for upload: {0}")]
     Journal(#[from] TendError),
 }
 
-/// What was waited for.
+/// Response to an object store request, with the number of the object concerned.
 enum Said {
     Created(u64, Created),
     Found(u64, Option<Object>),
 }
 
-/// What has come of the work on a state.
+/// A completed step of taking a remote checkpoint.
 enum Work {
-    /// A base, and what was known beside it after that.
+    /// The local checkpoint was captured, followed by a catalog snapshot.
     Taken(Base, Vec<u8>),
     Stored(Stored),
 }
 
-/// An object that is to be begun.
+/// A log object whose upload has not started yet.
 struct Next {
     id: WriteId,
     payload: PutPayload,
-    /// The frames that it has, from the first to one past the last, and the bytes journaled before them.
+    /// For a WAL chunk: its first log sequence number, its exclusive end, and the total bytes
+    /// journaled before it.
     frames: Option<(u64, u64, u64)>,
-    /// It has the last of what was written before this moment.
+    /// Once this object is committed, everything written before this instant is in the object
+    /// store.
     until: Option<Instant>,
 }
 
-/// An object that is not known to be there.
+/// A log object whose upload has started but is not yet committed.
 struct UnderWay {
     payload: PutPayload,
-    /// The frame that follows on it.
+    /// For a WAL chunk: the log sequence number of the first frame after it.
     end: Option<u64>,
     until: Option<Instant>,
 }
 
-/// Ships one log.
+/// Uploads one log generation to the object store: WAL chunks, catalog snapshots and remote
+/// checkpoints.
 pub struct Shipping {
     store: Store,
     run: u64,
@@ -102,53 +106,66 @@ pub struct Shipping {
     packer: Packer,
     next: VecDeque<Next>,
     under_way: BTreeMap<u64, UnderWay>,
-    /// Tasks, so that they go on while the next object is cut.
+    /// Object store requests in flight. They run as tasks, so that they proceed while the next WAL
+    /// chunk is read.
     asked: JoinSet<Said>,
-    /// Objects that have frames, each with the first, and the bytes journaled before that.
+    /// For each recent WAL chunk: its object number, its first log sequence number, and the total
+    /// bytes journaled before it.
     begins: VecDeque<(u64, u64, u64)>,
-    /// About how many of the bytes journaled are cut.
+    /// Approximate number of journaled bytes that have been read into WAL chunks.
     bytes_cut: u64,
-    /// How many came before the tail: of the newest stored state, and of the one under way.
-    tail_from: [u64; 2],
-    /// Files that the store has, once that is known.
+    /// Total bytes journaled before the point where replay starts for the newest uploaded
+    /// checkpoint.
+    replay_from: u64,
+    /// The value that `replay_from` takes when the checkpoint in progress is uploaded.
+    pending_replay_from: u64,
+    /// Segments known to be in the object store. `None` before the first checkpoint and while one
+    /// is being uploaded.
     there: Option<BTreeSet<Path>>,
-    /// Whether a state of this log is there, and the object that has to be there with it. An heir that has not seen the
-    /// state has made an end before that object.
+    /// Number of the first object written after this generation's first checkpoint. No write is
+    /// acknowledged until that object is stored, because a successor that missed the checkpoint
+    /// would have fenced the log before it.
     confirmed_by: Option<u64>,
-    /// Whether a state is there, and that object is still to be prepared.
+    /// Whether a checkpoint has been uploaded and the object that confirms it (`confirmed_by`) is
+    /// still to be queued.
     is_confirming: bool,
-    /// When it was last looked for what is needed no more.
+    /// Time of the last garbage collection run.
     cleaned: Instant,
-    /// The frame that follows on the last one that was cut. What lies between is in no object: the journal could keep no
-    /// more, so only a state from there on is of use.
+    /// Log sequence number at which the next WAL chunk should start. A later start means that the
+    /// journal dropped frames before they were uploaded.
     cut_end: Option<u64>,
+    /// Log sequence number after a gap in the uploaded frames. The log is not restorable until a
+    /// checkpoint covers the gap.
     begins_again: Option<u64>,
-    /// Bytes since the last state, and when that was.
+    /// Bytes uploaded since the last remote checkpoint, and the time of that checkpoint.
     since: (u64, Option<Instant>),
     states_every: u64,
-    /// Files that were sealed when the last state was taken, where each is to be followed by one.
+    /// Count of sealed journal files at the last checkpoint. `None` unless each sealed file
+    /// triggers a checkpoint.
     sealed: Option<u64>,
-    /// States in a row before which nothing was written.
+    /// Consecutive remote checkpoints with no write between them.
     idle_states: u8,
-    /// The number in the name of the last state.
+    /// Number in the object name of the last remote checkpoint.
     last_state: u64,
     states: States,
     state_wanted: mpsc::Receiver<oneshot::Sender<()>>,
-    /// Who waits for the state that is next, or under way.
+    /// Notified when the requested remote checkpoint has been uploaded.
     state_awaited: Option<oneshot::Sender<()>>,
-    /// Those that the newest stored state names.
+    /// Segments referenced by the newest remote checkpoint, published for local retention.
     files: watch::Sender<Vec<StoredFile>>,
-    /// How far the objects have the journal, also while no restore could begin.
+    /// Log sequence number up to which WAL chunks are committed. Updated even while the log is not
+    /// yet restorable.
     journal_end: watch::Sender<u64>,
     shipped: Shipped,
     told: watch::Sender<Shipped>,
-    /// Rings when somebody waits for what was written.
+    /// Notified when a producer waits for its write to be uploaded.
     wanted: Arc<Notify>,
     costs: Arc<Costs>,
 }
 
 impl Shipping {
-    /// Ships to log `run`, which this broker has [begun](crate::begin). `told` hears how far it has come.
+    /// Creates the uploader for a log generation that this broker has
+    /// [begun](crate::begin_generation). Progress is published on `progress_tx`.
     pub fn new(store: Store, run: u64, beside: Beside, told: watch::Sender<Shipped>) -> Shipping {
         let (wanted, state_wanted) = mpsc::channel(1);
         Shipping {
@@ -167,7 +184,8 @@ impl Shipping {
             asked: JoinSet::new(),
             begins: VecDeque::new(),
             bytes_cut: 0,
-            tail_from: [0; 2],
+            replay_from: 0,
+            pending_replay_from: 0,
             there: None,
             confirmed_by: None,
             is_confirming: false,
@@ -186,20 +204,22 @@ impl Shipping {
         }
     }
 
-    /// Has a restore begin later after so many bytes.
+    /// Sets the number of uploaded bytes between remote checkpoints.
     #[must_use]
     pub fn with_states_every(self, bytes: u64) -> Shipping {
         Shipping { states_every: bytes, ..self }
     }
 
-    /// Has a restore begin later as soon as a journal file is sealed, and says when that [lags](Shipped::backed_up_at): a
-    /// failover copies all that came since.
+    /// Takes a remote checkpoint whenever a journal file is sealed, and signals
+    /// [backpressure](UploadProgress::backpressure_at) when checkpoints lag. This bounds the data
+    /// that a failover must replay.
     #[must_use]
     pub fn with_a_state_for_each_file(self) -> Shipping {
         Shipping { sealed: Some(0), ..self }
     }
 
-    /// Has files leave `disk` that the store has and `retention` does not keep; they are read from there then.
+    /// Offloads uploaded segments from `disk` according to `retention`. Offloaded segments are then
+    /// read from the object store.
     #[must_use]
     pub fn leaving(
         self,
@@ -207,30 +227,31 @@ impl Shipping {
         retention: watch::Receiver<LocalRetention>,
     ) -> Shipping {
         disk.serve_from(self.store.clone());
-        // It ends with this.
+        // The task ends when the uploader is dropped.
         tokio::spawn(disk.keep_room(self.files.subscribe(), retention));
         self
     }
 
-    /// To be rung by who waits for what was written.
+    /// Returns the handle that a caller notifies to request an immediate upload.
     pub fn wanted(&self) -> Arc<Notify> {
         Arc::clone(&self.wanted)
     }
 
-    /// For who takes over files of another log.
+    /// Returns a handle for requesting remote checkpoints and adopting another broker's segments.
     pub fn states(&self) -> States {
         self.states.clone()
     }
 
-    /// What topics cost.
+    /// Returns the per-topic counters of object store usage.
     pub fn costs(&self) -> Arc<Costs> {
         Arc::clone(&self.costs)
     }
 
-    /// Ships what `cutter` has, and what comes, until it is dropped or may not go on.
+    /// Uploads the journal continuously until the future is dropped or a fatal error occurs.
     ///
     /// # Errors
-    /// See [`ShipError`]. After [`Fenced`](ShipError::Fenced), whoever waits for the store is left to the next cutter.
+    /// See [`UploadError`]. After [`Fenced`](UploadError::Fenced), writes that wait for an upload
+    /// stay pending and are handed to the next WAL reader.
     pub async fn run(mut self, mut cutter: Cutter, bases: Bases) -> Result<(), ShipError> {
         let mut interval = tokio::time::interval(INTERVAL);
         let (bases, wanted) = (Arc::new(bases), Arc::clone(&self.wanted));
@@ -241,7 +262,8 @@ impl Shipping {
         self.bytes_cut = cutter.bytes_journaled();
         let mut work: Option<BoxFuture<'static, Result<Work, ShipError>>> = None;
         loop {
-            // At once where nothing is under way; else what comes meanwhile goes together.
+            // If a producer waits, upload at once when nothing is in flight; otherwise batch the
+            // writes for a short interval.
             let is_hasty = is_wanted && (self.under_way.is_empty() || last.elapsed() >= HASTE);
             if (is_due || is_hasty) && self.next.is_empty() && self.shipper.has_room() {
                 let is_soon = last.elapsed() < 2 * HASTE;
@@ -249,7 +271,8 @@ impl Shipping {
                 let len;
                 (cutter, len) = self.cut(cutter).await?;
                 is_due = len >= OBJECT_LEN;
-                // A stream that is shipped once a second comes in bursts, and is behind by their length too.
+                // Under heavy load keep the short interval: uploading once a second would cause
+                // bursts, and their transfer time adds to the lag.
                 if is_soon && len >= OBJECT_LEN / 2 {
                     busy_until = Instant::now() + INTERVAL;
                 }
@@ -260,7 +283,7 @@ impl Shipping {
                 self.begin(next);
             }
             let tail_max = cutter.file_bytes_max().saturating_add(TAIL_BYTES_OVER);
-            let backed_up_at = self.sealed.map(|_| self.tail_from[0].saturating_add(tail_max));
+            let backed_up_at = self.sealed.map(|_| self.replay_from.saturating_add(tail_max));
             if std::mem::replace(&mut self.shipped.backed_up_at, backed_up_at) != backed_up_at {
                 self.say();
             }
@@ -269,11 +292,11 @@ impl Shipping {
                 self.sealed = sealed;
                 let (bases, beside) = (Arc::clone(&bases), Arc::clone(&self.beside));
                 work = Some(Box::pin(async move {
-                    // In this order, so that what is beside knows of all that is in the base.
+                    // Snapshot the catalog second, so that it covers every topic in the checkpoint.
                     let take = move || bases.take().map(|base| (base, beside(true)));
                     let taken = tokio::task::spawn_blocking(take).await;
-                    // What panics there is a defect that ends this as well.
-                    let (base, beside) = taken.expect("a base is taken")?;
+                    // A panic in the task is a bug, so propagate it.
+                    let (base, beside) = taken.expect("the checkpoint task does not panic")?;
                     Ok(Work::Taken(base, beside.unwrap_or_default()))
                 }));
             }
@@ -286,7 +309,7 @@ impl Shipping {
                 }
             };
             tokio::select! {
-                Some(said) = self.asked.join_next() => match self.hear(said.expect("a question to the store ends"), &cutter) {
+                Some(said) = self.asked.join_next() => match self.hear(said.expect("an object store request task does not panic"), &cutter) {
                     Err(fenced @ ShipError::Fenced(_)) => {
                         cutter.hand_over();
                         return Err(fenced);
@@ -307,18 +330,20 @@ impl Shipping {
         }
     }
 
-    /// Prepares the next objects; the bytes of frames in them.
+    /// Queues the next WAL chunk for upload, preceded by a catalog snapshot if one is due. Returns
+    /// the reader and the chunk's size in bytes.
     async fn cut(&mut self, mut cutter: Cutter) -> Result<(Cutter, usize), ShipError> {
         let (number, id, now) = (self.shipper.next(), random(), Instant::now());
         let (confirms, beside) = (self.is_confirming, Arc::clone(&self.beside));
         let (before, journaled) = (self.bytes_cut, cutter.bytes_journaled());
         let cut = tokio::task::spawn_blocking(move || {
             let cut = cutter.next(number, id.0, OBJECT_LEN);
-            // After the cut, and before it in the store: what it speaks of is known there.
+            // Take the catalog snapshot after reading the chunk and store it before the chunk, so
+            // that it covers every topic in the chunk.
             (cutter, cut, beside(confirms))
         });
-        // It is not cancelled.
-        let (cutter, cut, beside) = cut.await.expect("cutting a journal ends");
+        // The blocking task is never cancelled.
+        let (cutter, cut, beside) = cut.await.expect("the WAL reader task does not panic");
         let cut = cut?;
         if let Some(beside) = beside {
             self.tell(&beside);
@@ -337,7 +362,8 @@ impl Shipping {
         self.costs.add(&shares);
         let len = bytes.len();
         let until = (len < OBJECT_LEN).then_some(now);
-        // What an earlier start has journaled is cut as well, and not counted.
+        // Chunks may include frames from before this process started, which `journaled` does not
+        // count.
         self.bytes_cut =
             if len < OBJECT_LEN { journaled } else { journaled.min(before + len as u64) };
         let frames = Some((begin, end, before));
@@ -345,14 +371,15 @@ impl Shipping {
         Ok((cutter, len))
     }
 
-    /// Prepares an object that has no frames.
+    /// Queues a catalog snapshot for upload.
     fn tell(&mut self, beside: &[u8]) {
         let id = random();
         let payload = seal_up(Kind::Beside, id, beside).into();
         self.next.push_back(Next { id, payload, frames: None, until: None });
     }
 
-    /// Everything that was written before `now` is in what is under way or comes next, at the latest.
+    /// Records that the journal had no new data at `now`: the log is durable up to then once all
+    /// queued and in-flight objects are committed.
     fn nothing_came(&mut self, now: Instant) {
         let under_way = self.under_way.values_mut().next_back().map(|last| &mut last.until);
         match self.next.back_mut().map(|next| &mut next.until).or(under_way) {
@@ -364,7 +391,8 @@ impl Shipping {
         }
     }
 
-    /// Tells how far it has come, if a restore could begin.
+    /// Publishes upload progress, but only once the log can be restored from a confirmed
+    /// checkpoint.
     fn say(&self) {
         if self.confirmed_by.is_some_and(|number| number <= self.shipper.stored()) {
             self.told.send_replace(self.shipped);
@@ -389,7 +417,7 @@ impl Shipping {
         let Some(UnderWay { payload, .. }) = self.under_way.get(&number) else { return };
         let (store, at, payload) = (self.store.clone(), entry(self.run, number), payload.clone());
         self.asked.spawn(async move {
-            // Also a sleep of nothing lasts until the timer's next millisecond.
+            // Even a zero sleep would wait for the timer's next millisecond tick.
             if !after.is_zero() {
                 tokio::time::sleep(after).await;
             }
@@ -443,7 +471,7 @@ impl Shipping {
             })
     }
 
-    /// The next part of the work on a state.
+    /// Handles a completed checkpoint step and returns the next step, if any.
     fn go_on(&mut self, done: Work) -> Option<BoxFuture<'static, Result<Work, ShipError>>> {
         match done {
             Work::Taken(base, beside) => {
@@ -452,7 +480,7 @@ impl Shipping {
                 }
                 let next = self.shipper.next();
                 let (from, _, bytes) = *self.begins.front().unwrap_or(&(next, 0, self.bytes_cut));
-                self.tail_from[1] = bytes;
+                self.pending_replay_from = bytes;
                 self.idle_states =
                     if self.since.0 == 0 { self.idle_states.saturating_add(1) } else { 0 };
                 self.since = (0, Some(Instant::now()));
@@ -474,11 +502,12 @@ impl Shipping {
                 }))
             }
             Work::Stored(Stored { there, bytes, lsn, files }) => {
-                self.tail_from[0] = self.tail_from[1];
+                self.replay_from = self.pending_replay_from;
                 self.files.send_replace(files);
                 self.there = Some(there);
                 self.state_awaited.take().map(|asker| asker.send(()));
-                // What was sealed before this log began is in no object of it.
+                // Frames sealed before this generation began are covered by the checkpoint but by
+                // no WAL chunk.
                 self.shipped.end = self.shipped.end.max(lsn);
                 self.shipped.bytes += bytes;
                 self.begins_again = self.begins_again.filter(|begin| *begin > lsn);

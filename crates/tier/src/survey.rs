@@ -1,4 +1,4 @@
-//! What a place has, by the names and sizes of its objects alone.
+//! Summarizes the content of a remote storage location, mostly from object names and sizes.
 
 use crate::objects::{DATA, HEAD, LOGS, STATES, entry, open, state_of};
 use crate::owner::Who;
@@ -8,40 +8,38 @@ use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};
 use std::collections::BTreeMap;
 
-/// What there is.
+/// Summary of the log generations, segments and checkpoints at a storage location.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// The logs that were begun, the oldest first.
+    /// Log generations, oldest first.
     pub logs: Vec<LogNote>,
-    /// Sealed files of the log, and bytes of them.
+    /// Number and total size of the uploaded segments.
     pub files: Sum,
-    /// States from which a restore can begin.
+    /// Number and total size of the remote checkpoints.
     pub states: Sum,
-    /// When the newest of them was stored, in milliseconds since 1970; `None`: nothing can be restored.
+    /// Upload time of the newest remote checkpoint in Unix milliseconds. `None` if the log cannot
+    /// be restored.
     pub restorable_since: Option<u64>,
 }
 
-/// One log.
+/// Summary of one log generation in remote storage.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogNote {
-    /// Its number.
     pub log: u64,
-    /// The machine that has begun it.
+    /// Host name of the broker that began the generation.
     pub host: String,
-    /// When, in milliseconds since 1970.
+    /// Start time of the generation in Unix milliseconds.
     pub begun_at: u64,
-    /// Objects of it that are there.
+    /// Number and total size of the generation's remaining objects.
     pub objects: Sum,
-    /// Whether somebody has ended it, so that no more can be added.
+    /// Whether the generation is fenced, so that no more objects can be appended.
     pub is_ended: bool,
 }
 
-/// A number of objects, and their bytes.
+/// A count of objects and their total size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sum {
-    /// How many.
     pub count: u64,
-    /// Bytes of all.
     pub bytes: u64,
 }
 
@@ -52,10 +50,11 @@ impl Sum {
     }
 }
 
-/// Looks at a store; nothing is read but the first objects of its logs.
+/// Lists the object store and summarizes its content. Downloads only the ownership claim of each
+/// generation.
 ///
 /// # Errors
-/// As the store says.
+/// Returns the first object store error.
 pub async fn survey(store: &Store) -> Result<Survey, Error> {
     let list = |prefix: &str| store.list(Some(&Path::from(prefix)));
     let mut found = Survey::default();

@@ -1,8 +1,7 @@
-//! Uploads to a shared directory that a crash has cut short: files named `…#1`, which no list of objects shows.
+//! Removes partial uploads that a crash left in a shared directory: files named `…#1`, which object
+//! listings do not show. In a bucket, only a lifecycle rule can remove partial uploads.
 //!
-//! What this leaves to others: the same in a bucket, which only a rule of its lifecycle can remove.
-//!
-//! Law: nothing goes that is an object, or was written to within the grace.
+//! Invariant: complete objects and files modified within the grace period are never removed.
 
 use crate::base::GRACE;
 use crate::objects::{DATA, LOGS, STATES};
@@ -11,7 +10,8 @@ use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Removes them from `place` as they become old; never ends.
+/// Periodically removes old partial uploads from a shared directory. Does nothing for other
+/// backends, and never returns.
 pub async fn keep_sweeping(place: &Place) -> Infallible {
     while place.backend() == Backend::Filesystem {
         let root = PathBuf::from(place.root());
@@ -24,7 +24,7 @@ pub async fn keep_sweeping(place: &Place) -> Infallible {
     std::future::pending().await
 }
 
-/// What cannot be read or removed is left for the next time.
+/// Recursively removes old partial uploads below `dir`. Errors are ignored; the next sweep retries.
 fn sweep(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();

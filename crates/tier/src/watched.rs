@@ -1,7 +1,8 @@
-//! A store of which it is known how it answers, and what it is asked for: requests cost money.
+//! An object store wrapper that tracks health and counts billable requests.
 //!
-//! Law: what the store refuses because of its own rules, such as a second create, is an answer. A directory whose volume
-//! is gone is no store: what is written below its mount point would be on this machine's disk.
+//! Expected errors such as "already exists" count as healthy responses. For a shared directory,
+//! requests fail once the volume is unmounted, because writes below the mount point would go to the
+//! local disk.
 
 use crate::causes::with_causes;
 use crate::place::{Backend, Place, PlaceError, Store};
@@ -23,42 +24,42 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// How a store answers, from somebody's first request on.
+/// Health and request counters of an object store since it was opened.
 #[derive(Debug, Default)]
 pub struct Pulse {
     writes: AtomicU64,
     bytes_written: AtomicU64,
     reads: AtomicU64,
-    /// Since when it has refused writes, or reads, and why. Where it is full, it still reads.
+    /// Start time and latest cause of the current failure, indexed by [`RequestKind`]. Writes and
+    /// reads are tracked separately because a full object store still serves reads.
     failing: [Mutex<Option<(Instant, String)>>; 2],
 }
 
-/// What a request is for.
 #[derive(Debug, Clone, Copy)]
 enum For {
     Writing,
     Reading,
 }
 
-/// What a store was asked for.
+/// Counts of the requests sent to an object store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Requests {
-    /// Objects created, or parts of one; the dearer kind of request, together with lists.
+    /// PUT and LIST requests, which providers bill at the higher rate.
     pub writes: u64,
-    /// Bytes of them.
+    /// Bytes written by successful single-part PUT requests.
     pub bytes_written: u64,
-    /// Reads, also of a part.
+    /// GET requests, including ranged reads.
     pub reads: u64,
 }
 
 impl Pulse {
-    /// For how long the store has not answered, and why, if that is so.
+    /// Returns how long the object store has been failing and the latest error, or `None` if it is
+    /// healthy.
     pub fn failing(&self) -> Option<(Duration, String)> {
         let each = self.failing.iter().find_map(|failing| failing.lock().clone());
         each.map(|(since, why)| (since.elapsed(), why))
     }
 
-    /// What it was asked for.
     pub fn requests(&self) -> Requests {
         Requests {
             writes: self.writes.load(Relaxed),
@@ -90,7 +91,7 @@ impl Pulse {
     }
 }
 
-/// A request that nobody may wait for to its end.
+/// Guard for a request in flight. Dropping it before completion records a timeout.
 struct Asked<'a>(Option<&'a Pulse>, For);
 
 impl Asked<'_> {
@@ -105,16 +106,16 @@ impl Asked<'_> {
 impl Drop for Asked<'_> {
     fn drop(&mut self) {
         if let Some(pulse) = self.0 {
-            pulse.fail(self.1, "it does not answer in time");
+            pulse.fail(self.1, "the request timed out");
         }
     }
 }
 
-/// The store at `place`, of which it is known how it answers. Its errors pass through `redact`, because a server may
-/// echo the credentials of a request.
+/// Opens the object store at `location` with health tracking. Errors pass through `redact`, because
+/// a server may echo a request's credentials.
 ///
 /// # Errors
-/// As [`Place::open`].
+/// As [`StorageLocation::open`].
 pub fn watch(
     place: &Place,
     redact: impl Fn(&str) -> String + Send + Sync + 'static,
@@ -128,7 +129,7 @@ pub fn watch(
     Ok((Arc::new(Watched { store, pulse: Arc::clone(&pulse), home }), pulse))
 }
 
-/// Which directory it is, on which volume.
+/// Returns the device and inode numbers of a directory, which change when its volume is unmounted.
 fn identity(path: &std::path::Path) -> Option<(u64, u64)> {
     let found = std::fs::metadata(path).ok()?;
     Some((found.dev(), found.ino()))
@@ -138,7 +139,7 @@ fn identity(path: &std::path::Path) -> Option<(u64, u64)> {
 struct Watched {
     store: Store,
     pulse: Arc<Pulse>,
-    /// The directory that it is, if it is one, and which one it was.
+    /// For a shared directory: its device and inode numbers when it was opened, and its path.
     home: Option<(Option<(u64, u64)>, PathBuf)>,
 }
 
@@ -148,7 +149,8 @@ impl Watched {
         match &self.home {
             Some((known, path)) if identity(path) != *known => {
                 let why = format!(
-                    "{} is not the directory that it was; is its volume mounted?",
+                    "directory {} was removed or replaced since it was opened; is its volume \
+                     mounted?",
                     path.display()
                 );
                 asked.end(Err(Error::Generic { store: "directory", source: why.into() }))
@@ -175,7 +177,7 @@ impl ObjectStore for Watched {
         Ok(answer)
     }
 
-    /// Its parts are counted by whoever uploads them.
+    /// Counts the requests that start and complete a multipart upload, but not its parts.
     async fn put_multipart_opts(
         &self,
         at: &Path,

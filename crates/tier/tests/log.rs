@@ -1,4 +1,4 @@
-//! A log is shipped, its machine is lost, and another one goes on with it.
+//! End-to-end tests of uploading a log, losing its machine and restoring it on another.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-/// Long enough for any machine.
+/// Generous timeout, so that the tests pass on slow machines.
 const PATIENCE: Duration = Duration::from_mins(1);
 const ALL: ReadLimit = ReadLimit { records_max: usize::MAX, bytes_max: usize::MAX };
 
@@ -36,19 +36,19 @@ fn dir() -> TempDir {
     tempfile::tempdir().expect("a directory")
 }
 
-/// A place in `dir`, opened.
+/// Opens `dir` as remote storage and returns its URL and client.
 fn place(dir: &Path) -> (String, danube_tier::Store) {
     let place = Place::parse(&format!("file://{}", dir.display()), BTreeMap::new());
     let place = place.expect("it can be one");
     (place.to_string(), place.open().expect("it is there"))
 }
 
-/// With small files, so that there is something to compact.
+/// Opens a local log with small journal files, so that compaction has work to do.
 fn open(dir: &Path, start: u32) -> Store {
     open_holding(dir, start, usize::MAX)
 }
 
-/// The same; so many journal files at most wait until they are shipped.
+/// Opens a local log that keeps at most `held` journal files waiting for upload.
 fn open_holding(dir: &Path, start: u32, held: usize) -> Store {
     let mut options = StoreOptions::new(dir, Incarnation(start));
     options.file_bytes_max = 64 << 10;
@@ -56,7 +56,7 @@ fn open_holding(dir: &Path, start: u32, held: usize) -> Store {
     Store::open(options, &mut |_| {}).expect("opens")
 }
 
-/// One that was restored: what is older is in the store still.
+/// Opens a restored log whose older segments are still offloaded to `store`.
 fn open_restored(dir: &Path, start: u32, store: &danube_tier::Store) -> Store {
     let disk = AwayDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current());
     disk.serve_from(Arc::clone(store));
@@ -68,7 +68,7 @@ fn open_restored(dir: &Path, start: u32, store: &danube_tier::Store) -> Store {
 async fn publish(log: &TopicLog, text: String) {
     let (tell, answer) = oneshot::channel();
     log.append(vec![Bytes::from(text)], WalSyncMode::OsCacheFlush, |done| {
-        tell.send(done).expect("somebody waits");
+        tell.send(done).expect("the receiver is alive");
     });
     answer.await.expect("an answer").expect("it is written");
 }
@@ -77,7 +77,7 @@ async fn texts(log: &TopicLog) -> Vec<String> {
     let (mut texts, mut next) = (Vec::new(), log.bounds().start);
     while next < log.bounds().next {
         let (tell, answer) = oneshot::channel();
-        log.read(next, ALL, |read| assert!(tell.send(read).is_ok(), "somebody waits"));
+        log.read(next, ALL, |read| assert!(tell.send(read).is_ok(), "the receiver is alive"));
         let read = answer.await.expect("an answer").expect("it reads");
         let records = read.records.iter();
         texts.extend(records.map(|(_, text)| String::from_utf8_lossy(text).into_owned()));
@@ -86,7 +86,8 @@ async fn texts(log: &TopicLog) -> Vec<String> {
     texts
 }
 
-/// Ships what `from` journals to log `run`, with a new state each `every` bytes.
+/// Starts uploading the journal of `from` to `generation`, with a remote checkpoint each `every`
+/// bytes.
 fn ship(
     from: &Store,
     to: &danube_tier::Store,
@@ -142,11 +143,12 @@ async fn a_log_outlives_its_machine_and_its_old_owner_hears_of_it() {
     assert!(found.beside.starts_with(b"log 1, "), "{:?}", found.beside);
     let new = open_restored(there.path(), 2, &shared);
     assert_eq!(texts(&new.topic(TopicId(1), Epoch(2))).await, all);
-    // It is alive after all, and learns that it has lost its log.
+    // The old owner is still running and finds that it is fenced.
     publish(&log, "late".to_owned()).await;
     let ended = tokio::time::timeout(PATIENCE, shipping).await.expect("in time").expect("no panic");
     assert!(matches!(ended, Err(ShipError::Fenced(_))), "{ended:?}");
-    // Who has it now goes on; the former owner cannot, also after a restart, and neither can a stranger.
+    // Only the new owner can begin a generation: neither the restarted old owner nor an unrelated
+    // broker can.
     assert_eq!(begin(&shared, &at, there.path(), 2).await.expect("it has the log"), run + 1);
     for other in [here.path(), dir().path()] {
         let refused = begin(&shared, &at, other, 3).await.expect_err("it is another's");
@@ -161,7 +163,7 @@ async fn a_restore_finds_all_whatever_was_sealed_and_compacted_meanwhile() {
     let (at, shared) = place(shared.path());
     let store = open(here.path(), 1);
     let mut all: BTreeMap<u32, Vec<String>> = BTreeMap::new();
-    // Twice, as a broker that is started again begins another log.
+    // Two generations, as after a broker restart.
     for start in 1..=2 {
         let run = begin(&shared, &at, here.path(), 1).await.expect("it is its own");
         let (shipping, mut told) = ship(&store, &shared, run, 200_000);
@@ -179,7 +181,7 @@ async fn a_restore_finds_all_whatever_was_sealed_and_compacted_meanwhile() {
         let _ = shipping.await;
     }
     assert!(store.stats().files_sealed > 5);
-    // A broker that begins anew does not store once more what is there.
+    // A restarted broker does not upload existing segments again.
     let mut bytes = u64::MAX;
     for _ in 3..=4 {
         store.tend().expect("tends");
@@ -212,7 +214,8 @@ async fn where_nothing_was_shipped_nothing_is_restored() {
     assert!(matches!(none, Err(RestoreError::Nothing(place)) if place == at));
 }
 
-/// A store that adds nothing below a prefix while it is closed, and counts who waits.
+/// An object store that blocks writes below a prefix while it is closed, and counts the blocked
+/// requests.
 #[derive(Debug)]
 struct Gated {
     store: InMemory,
@@ -296,13 +299,13 @@ async fn a_journal_that_could_not_wait_for_the_store_is_restored_as_well() {
     write(300).await;
     arrived(&mut told, 300).await;
     gated.is_open.send_replace(false);
-    // As many objects as may be under way, and one that is cut already.
+    // Reach the limit of uploads in flight, with one more chunk queued.
     for waiting in 1..=4 {
         write(1).await;
         let begun = gated.waiting.subscribe().wait_for(|now| *now >= waiting).await.map(|now| *now);
         begun.expect("it is there");
     }
-    // More than the journal keeps for them.
+    // Write more than the journal retains for the uploader.
     write(900).await;
     log.tend().expect("tends");
     assert!(log.stats().files_sealed > 6);
@@ -313,7 +316,7 @@ async fn a_journal_that_could_not_wait_for_the_store_is_restored_as_well() {
     let new = open_restored(there.path(), 2, &store);
     assert!(texts(&new.topic(TopicId(1), Epoch(2))).await == all);
     let states = store.list(Some(&Name::from("state"))).count().await;
-    assert!(states > 1, "what was never cut is in a state");
+    assert!(states > 1, "a new checkpoint covers the frames that were never uploaded as chunks");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -339,7 +342,7 @@ async fn a_log_with_heirs_is_backed_up_while_its_states_lag_behind_its_objects()
     }
     gated.is_open.send_replace(true);
     let relieved = tokio::time::timeout(PATIENCE, told.wait_for(|it| !is_backed_up(it))).await;
-    assert!(matches!(relieved, Ok(Ok(_))), "the states catch up");
+    assert!(matches!(relieved, Ok(Ok(_))), "the checkpoints catch up");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -392,7 +395,7 @@ async fn history_that_left_the_disk_is_read_compacted_and_restored_as_if_it_had_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_file_of_an_idle_log_leaves_the_disk_once_it_is_closed_and_old() {
-    /// The time at which every message is written.
+    /// A fixed clock, so that all messages have the same timestamp.
     #[derive(Debug)]
     struct Noon;
     impl danube_store::Clock for Noon {
@@ -422,7 +425,7 @@ async fn the_last_file_of_an_idle_log_leaves_the_disk_once_it_is_closed_and_old(
     store.rotate();
     store.settle();
     let begun = std::time::Instant::now();
-    let is_patient = || assert!(begun.elapsed().as_secs() < 60, "it waited in vain");
+    let is_patient = || assert!(begun.elapsed().as_secs() < 60, "timed out");
     while store.stats().files_sealed == 0 {
         store.tend().expect("tends");
         is_patient();
@@ -456,7 +459,8 @@ async fn a_machine_that_is_lost_while_it_ships_its_journal_anew_takes_nothing_al
     arrived(&mut told, 1).await;
     shipping.abort();
     let _ = shipping.await;
-    // In the next log a state would be stored at once, and the journal does not get there.
+    // Block the new generation's WAL chunks; its first checkpoint must not be uploaded ahead of
+    // them.
     let run = begin(&store, "gated", here.path(), 1).await.expect("it is its own");
     gated.is_open.send_replace(false);
     let (shipping, _told) = ship(&log, &store, run, u64::MAX);

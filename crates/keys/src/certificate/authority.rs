@@ -1,7 +1,7 @@
-//! Certificates that a cluster makes by itself.
+//! The cluster's built-in certificate authority (CA).
 //!
-//! A certificate of the authority holds 10 years and one of a broker 1 year. Those of the same
-//! authority differ from broker to broker, and each is as good as the other: name and key are the same.
+//! CA certificates are valid for 10 years and broker certificates for 1 year. Each broker generates
+//! its own CA certificate; they are interchangeable because they have the same subject and key.
 
 use super::chain;
 use danube_core::ids::WallMs;
@@ -17,66 +17,69 @@ use zeroize::Zeroizing;
 
 const AUTHORITY_DAYS: i64 = 3_650;
 const BROKER_DAYS: i64 = 365;
-/// Certificates begin a little before they are made, for who has a clock that is late.
+/// How far a certificate's start of validity is backdated, to tolerate clients with slow clocks.
 const EARLY: Duration = Duration::hours(1);
 
-/// Text of a certificate and of its key.
+/// A certificate and its private key, both PEM-encoded.
 pub struct Pem {
-    /// The certificate.
     pub certificate: String,
-    /// Its key.
     pub key: Zeroizing<String>,
 }
 
 impl fmt::Debug for Pem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pem").field("certificate", &self.certificate).field("key", &"***").finish()
+        f.debug_struct("PemKeyPair")
+            .field("certificate", &self.certificate)
+            .field("key", &"***")
+            .finish()
     }
 }
 
-/// What signs the certificates of a cluster.
+/// The certificate authority that signs a cluster's broker certificates.
 pub struct Authority {
     key: KeyPair,
 }
 
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Authority(***)")
+        f.write_str("ClusterCa(***)")
     }
 }
 
 impl Authority {
-    /// Of a P-256 key (PKCS #8).
+    /// Creates the certificate authority from a P-256 private key in PKCS #8 DER form.
     pub(crate) fn new(key: &[u8]) -> Authority {
         Authority { key: KeyPair::try_from(key).expect("a P-256 key with its public half") }
     }
 
-    /// The public half of its key.
+    /// Returns the raw public key of the certificate authority.
     pub fn public_key(&self) -> &[u8] {
         self.key.der_bytes()
     }
 
-    /// Its own certificate, which clients get.
+    /// Generates a self-signed CA certificate in PEM form for clients to trust.
     pub fn certificate(&self, now: WallMs) -> String {
         let made = params(now, AUTHORITY_DAYS, "Danube cluster authority").self_signed(&self.key);
         made.expect("the key can sign").pem()
     }
 
-    /// Whether the first certificate in `pem` is one of this authority.
+    /// Returns whether the first certificate in `pem` is a CA certificate with this authority's
+    /// public key.
     pub fn made(&self, pem: &[u8]) -> bool {
         let read = chain(pem).ok();
         let read = read.as_ref().and_then(|chain| webpki::anchor_from_trusted_cert(&chain[0]).ok());
-        // The key stands at the end of what names its kind.
+        // SubjectPublicKeyInfo ends with the raw key, after the algorithm identifier.
         read.is_some_and(|read| read.subject_public_key_info.ends_with(self.public_key()))
     }
 
-    /// A certificate for a broker that is reached as `names`, with a new key.
+    /// Issues a broker certificate with a new private key, valid for the given host names and IP
+    /// addresses.
     pub fn issue(&self, names: &[ServerName<'static>], now: WallMs) -> Pem {
         let mut wanted = params(now, BROKER_DAYS, "Danube broker");
         wanted.subject_alt_names = names.iter().filter_map(alternative).collect();
         wanted.is_ca = IsCa::ExplicitNoCa;
         wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // Brokers show it to each other as well.
+        // Brokers also use the certificate as clients in mutual TLS with each other.
         wanted.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         wanted.use_authority_key_identifier_extension = true;
@@ -88,7 +91,7 @@ impl Authority {
     }
 }
 
-/// A name as certificates have it.
+/// Converts a host name or IP address to a subject alternative name.
 fn alternative(name: &ServerName<'_>) -> Option<SanType> {
     match name {
         ServerName::DnsName(name) => name.as_ref().try_into().ok().map(SanType::DnsName),
@@ -97,14 +100,15 @@ fn alternative(name: &ServerName<'_>) -> Option<SanType> {
     }
 }
 
-/// What both kinds have in common; as it is, that of an authority.
+/// Returns parameters for a CA certificate. [`ClusterCa::issue`] overrides some of them for a
+/// broker certificate.
 fn params(now: WallMs, days: i64, name: &str) -> CertificateParams {
     let now =
         i64::try_from(now.0 / 1_000).ok().and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
     let now = now.unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let mut serial = [0; 16];
     SystemRandom::new().fill(&mut serial).expect("the system has random numbers");
-    // A positive number of full length.
+    // Make the serial number positive and exactly 16 bytes long.
     serial[0] = serial[0] & 0x7f | 0x40;
     let mut params = CertificateParams::default();
     params.not_before = now - EARLY;

@@ -1,9 +1,8 @@
-//! How brokers know each other: by mutual TLS, and by the cluster's secret.
+//! Authentication between brokers, by mutual TLS and the cluster's token secret.
 //!
-//! A company's authority certifies many machines that are no brokers, so a certificate is not enough. A broker also introduces
-//! itself with its host name, signed with the secret of tokens; its certificate must be for that name.
-//!
-//! Law: neither a certificate nor an introduction is worth anything without the other.
+//! A corporate CA also certifies machines that are not brokers, so a certificate is not enough. A
+//! broker additionally sends a peer credential: its host name signed with the token secret. Its
+//! certificate must be valid for that name, so neither is of use without the other.
 
 use super::{Certificate, CertificateError, chain, verify};
 use crate::TokenKey;
@@ -11,21 +10,20 @@ use danube_core::ids::WallMs;
 use rustls::pki_types::{CertificateDer, ServerName};
 use webpki::KeyUsage;
 
-/// Why a caller is not taken for a broker.
+/// Why a caller failed to authenticate as a broker of this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoBroker {
-    /// It did not take part in mutual TLS.
-    #[error("it has shown no certificate")]
+    #[error("the peer presented no TLS client certificate")]
     NoCertificate,
-    /// Its introduction is missing, or forged.
-    #[error("it does not have this cluster's secret")]
+    /// The signed host name that proves knowledge of the cluster's secret is missing or invalid.
+    #[error("the peer does not have this cluster's secret")]
     Secret,
-    /// What it has shown will not do.
+    /// The peer's TLS certificate failed verification.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
 }
 
-/// What brokers of one cluster have in common.
+/// The CA certificates and token key with which the brokers of a cluster authenticate each other.
 #[derive(Debug, Clone)]
 pub struct BrokerTrust {
     authority: Vec<CertificateDer<'static>>,
@@ -33,23 +31,25 @@ pub struct BrokerTrust {
 }
 
 impl BrokerTrust {
-    /// Of the authority's certificates as PEM, and the key of tokens.
+    /// Creates the verifier for peer brokers from PEM-encoded CA certificates and the token key.
     ///
     /// # Errors
-    /// [`CertificateError::NoCertificate`].
+    /// [`CertificateError::NoCertificate`] if `authority` contains no certificate.
     pub fn new(authority: &[u8], key: TokenKey) -> Result<BrokerTrust, CertificateError> {
         Ok(BrokerTrust { authority: chain(authority)?, key })
     }
 
-    /// What the broker at `host` says with each call.
+    /// Returns the credential that the broker at `host` sends with each peer RPC: its host name and
+    /// an HMAC of it.
     pub fn introduction(&self, host: &str) -> String {
         format!("{host} {}", self.key.sign(&signed(host)))
     }
 
-    /// Whether a broker calls: one that has proved in TLS to have the key of `shown`, and says `introduction`.
+    /// Authenticates a caller as a broker. `presented` is its certificate chain, whose private key
+    /// it must have proved in the TLS handshake, and `credential` is its signed host name.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// Returns the first check that failed.
     pub fn check(
         &self,
         shown: &[CertificateDer<'_>],
@@ -59,7 +59,7 @@ impl BrokerTrust {
         if shown.is_empty() {
             return Err(NoBroker::NoCertificate);
         }
-        // First, as it costs least.
+        // Check the HMAC first, because it is the cheapest check.
         let said = introduction
             .split_once(' ')
             .filter(|(host, signature)| self.key.has_signed(&signed(host), signature));
@@ -70,7 +70,7 @@ impl BrokerTrust {
         Ok(read.verify_is_valid_for_subject_name(&name).map_err(|_| CertificateError::Name)?)
     }
 
-    /// Whether the others will take the broker at `host` for one.
+    /// Checks that other brokers will accept this broker's certificate for `host`.
     ///
     /// # Errors
     /// As [`check`](Self::check).
@@ -79,7 +79,8 @@ impl BrokerTrust {
     }
 }
 
-/// What is signed of a token has no spaces, so neither passes for the other.
+/// Returns the text signed in a peer credential. It contains spaces and a JWT's signed text never
+/// does, so neither signature can be reused as the other.
 fn signed(host: &str) -> String {
     format!("danube broker {host}")
 }

@@ -1,6 +1,6 @@
-//! Certificates: made by a cluster, read from files, shown to who connects.
+//! Issues, loads, verifies and serves TLS certificates.
 //!
-//! Law: a certificate is shown only together with the key that belongs to it.
+//! Invariant: a [`Certificate`] always holds the private key that matches it.
 
 mod authority;
 mod broker;
@@ -22,36 +22,32 @@ use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
 use zeroize::Zeroizing;
 
-/// Why a certificate cannot be shown.
+/// Why a TLS certificate cannot be loaded or fails verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// There is no certificate.
-    #[error("the certificate's file has no certificate in PEM form")]
+    #[error("the certificate file has no certificate in PEM form")]
     NoCertificate,
-    /// There is no key.
-    #[error("the key's file has no private key in PEM form")]
+    #[error("the key file has no private key in PEM form")]
     NoKey,
-    /// Half a file, or a kind that is unknown.
-    #[error("the certificate is damaged, or of a kind that cannot be used")]
+    #[error("the certificate is damaged or of an unsupported type")]
     Malformed,
-    /// They are not a pair.
     #[error("the key does not belong to the certificate")]
     Apart,
-    /// Somebody else issued it.
     #[error("the certificate was not issued by the given authority")]
     Authority,
-    /// Brokers are both to each other.
-    #[error("the certificate is not for both servers and clients (its extended key usage)")]
+    /// The certificate lacks a required extended key usage. Brokers act as both TLS servers and
+    /// clients to each other.
+    #[error(
+        "the certificate's extended key usage must allow both server and client authentication"
+    )]
     Usage,
-    /// It is somebody else's.
-    #[error("the certificate is for other names")]
+    #[error("the certificate is not valid for this host name")]
     Name,
-    /// Its time is over, or has not come.
-    #[error("the certificate is not valid now")]
+    #[error("the certificate has expired or is not valid yet")]
     Time,
 }
 
-/// A certificate with its key.
+/// A TLS certificate chain with its matching private key.
 #[derive(Clone)]
 pub struct Certificate {
     pem: (Vec<u8>, Zeroizing<Vec<u8>>),
@@ -66,10 +62,10 @@ impl std::fmt::Debug for Certificate {
 }
 
 impl Certificate {
-    /// Reads a certificate, those of whoever stands between it and its authority, and its key.
+    /// Parses a PEM certificate chain (leaf first, then intermediates) and its PEM private key.
     ///
     /// # Errors
-    /// [`CertificateError`] unless all of it can be shown.
+    /// Fails if either is missing or malformed, or if the key does not match the leaf certificate.
     pub fn read(certificate: &[u8], key: &[u8]) -> Result<Certificate, CertificateError> {
         let chain = chain(certificate)?;
         let pem = (certificate.to_vec(), Zeroizing::new(key.to_vec()));
@@ -83,25 +79,26 @@ impl Certificate {
         Ok(Certificate { pem, shown: Arc::new(shown), expires_at })
     }
 
-    /// It and its key as PEM, for a connection that shows it.
+    /// Returns the certificate chain and private key as PEM, for use as a TLS client identity.
     pub fn identity(&self) -> (Vec<u8>, Vec<u8>) {
         (self.pem.0.clone(), self.pem.1.to_vec())
     }
 
-    /// When clients begin to refuse it.
+    /// Returns the certificate's expiry time (`notAfter`).
     pub fn expires_at(&self) -> WallMs {
         self.expires_at
     }
 
-    /// Whether clients accept it for `name`.
+    /// Returns whether the certificate is valid for the host name or IP address `name`.
     pub fn is_for(&self, name: &ServerName<'_>) -> bool {
         self.read_again().is_ok_and(|read| read.verify_is_valid_for_subject_name(name).is_ok())
     }
 
-    /// Whether clients that trust `authority` accept it at `now`.
+    /// Verifies the certificate as a TLS client would at `now`, trusting the PEM CA certificates in
+    /// `authority`. Does not check the host name.
     ///
     /// # Errors
-    /// [`CertificateError`] with the reason why they do not.
+    /// Returns the reason why a client would reject the certificate.
     pub fn check(&self, authority: &[u8], now: WallMs) -> Result<(), CertificateError> {
         verify(&self.shown.cert, &chain(authority)?, KeyUsage::server_auth(), now).map(drop)
     }
@@ -111,7 +108,8 @@ impl Certificate {
     }
 }
 
-/// The first of `shown`, if it comes from one of `trusted` and is good for `usage` at `now`.
+/// Verifies that the chain `presented` leads to a `trusted` CA and is valid for `usage` at `now`.
+/// Returns its leaf certificate.
 fn verify<'a>(
     shown: &'a [CertificateDer<'a>],
     trusted: &[CertificateDer<'_>],
@@ -142,21 +140,21 @@ fn verify<'a>(
     }
 }
 
-/// What TLS computes with.
-#[expect(deprecated, reason = "the other provider wants a C build, which deny.toml forbids")]
+/// Returns the rustls crypto provider, which is `ring`.
+#[expect(deprecated, reason = "aws-lc-rs needs a C build, which deny.toml forbids")]
 fn cryptography() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// When the first certificate in `pem` ends.
+/// Returns the expiry time of the first certificate in `pem`.
 ///
 /// # Errors
-/// [`CertificateError`] if there is none that can be read.
+/// Fails if `pem` contains no valid certificate.
 pub fn expiry(pem: &[u8]) -> Result<WallMs, CertificateError> {
     expires_at(&chain(pem)?[0])
 }
 
-/// At least one.
+/// Parses the certificates in `pem`. The result is never empty.
 fn chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match chain {
@@ -165,7 +163,8 @@ fn chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     }
 }
 
-/// The library keeps this to itself, but names it when it refuses a certificate for its age.
+/// Returns a certificate's `notAfter` time. webpki has no accessor for it, so this verifies at a
+/// far-future time and reads it from the expiry error.
 fn expires_at(certificate: &CertificateDer<'_>) -> Result<WallMs, CertificateError> {
     let read = EndEntityCert::try_from(certificate).map_err(|_| CertificateError::Malformed)?;
     let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));

@@ -1,6 +1,5 @@
-//! The certificate that a broker shows at this moment, and how it speaks TLS.
-//!
-//! Law: replacing it disturbs no connection; from the next handshake on the new one is shown.
+//! A broker's TLS server configuration, with a certificate that can be replaced at run time.
+//! Existing connections are unaffected; new handshakes use the new certificate.
 
 use super::{Certificate, cryptography};
 use arc_swap::ArcSwap;
@@ -17,14 +16,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// What is spoken with whoever can: it costs a quarter less than the same with longer keys, and nobody breaks it.
+/// Preferred cipher suites. AES-128-GCM costs about a quarter less CPU than AES-256-GCM and is
+/// secure.
 const FIRST: [CipherSuite; 3] = [
     CipherSuite::TLS13_AES_128_GCM_SHA256,
     CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
     CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
 ];
 
-/// TLS as brokers speak it.
+/// Builds rustls server configurations that share one replaceable certificate.
 #[derive(Debug, Clone)]
 pub struct TlsServer {
     cell: Arc<Cell>,
@@ -42,8 +42,9 @@ impl ResolvesServerCert for Cell {
     }
 }
 
-/// Leaves the judgement of a certificate to the first call, where a refusal can be explained and audited; clients share the port
-/// with brokers, and may show any or none.
+/// Accepts any client certificate, or none, and verifies only possession of its key. Clients share
+/// the port with brokers, so trust is checked on the first RPC, where a rejection can be explained
+/// and audited.
 #[derive(Debug)]
 struct HasKey(WebPkiSupportedAlgorithms);
 
@@ -89,7 +90,7 @@ impl ClientCertVerifier for HasKey {
 }
 
 impl TlsServer {
-    /// TLS 1.2 and 1.3, for HTTP/2 and HTTP/1.1.
+    /// Creates a server for TLS 1.2 and 1.3 that offers HTTP/2 and HTTP/1.1 by ALPN.
     pub fn new(certificate: Certificate) -> TlsServer {
         let cell = Arc::new(Cell {
             shown: ArcSwap::from_pointee(certificate),
@@ -98,13 +99,14 @@ impl TlsServer {
         TlsServer { cell }
     }
 
-    /// What the TLS library works by.
+    /// Returns a rustls configuration that does not request client certificates.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.config_with(Arc::new(NoClientAuth))
     }
 
-    /// The same where brokers connect, too. A certificate that a caller shows is one whose key it has, and no more than that
-    /// until [`BrokerTrust`](super::BrokerTrust) has checked it.
+    /// Returns a rustls configuration that requests an optional client certificate, for ports that
+    /// other brokers use. The handshake proves only possession of the key;
+    /// [`BrokerTrust`](super::BrokerTrust) must verify the certificate.
     pub fn mutual_config(&self) -> Arc<ServerConfig> {
         self.config_with(Arc::new(HasKey(cryptography().signature_verification_algorithms)))
     }
@@ -123,22 +125,22 @@ impl TlsServer {
         Arc::new(config)
     }
 
-    /// Shows `certificate` from now on.
+    /// Uses `certificate` for all new TLS handshakes.
     pub fn replace(&self, certificate: Certificate) {
         self.cell.shown.store(Arc::new(certificate));
     }
 
-    /// Counts a certificate that was found, and could not be shown.
+    /// Counts a replacement certificate that was rejected as unusable.
     pub fn count_refused(&self) {
         self.cell.refused.fetch_add(1, Relaxed);
     }
 
-    /// How many there were.
+    /// Returns the number of replacement certificates that were rejected as unusable.
     pub fn refused(&self) -> u64 {
         self.cell.refused.load(Relaxed)
     }
 
-    /// What is shown now.
+    /// Returns the certificate currently presented in TLS handshakes.
     pub fn shown(&self) -> Arc<Certificate> {
         self.cell.shown.load_full()
     }

@@ -1,4 +1,4 @@
-//! Certificates that clients accept, and those that must not replace one.
+//! Tests of issuing, loading and verifying certificates.
 
 use super::*;
 use crate::ClusterSecret;
@@ -40,7 +40,7 @@ fn a_broker_is_known_by_each_of_its_names_and_no_other() {
 #[test]
 fn any_broker_with_the_secret_vouches_for_the_others() {
     let certificate = read(&issued(&["localhost"])).expect("a pair");
-    // Made by another broker, at another time.
+    // A CA certificate generated earlier by another broker with the same secret.
     let ca = authority('a').certificate(WallMs(NOW.0 - 9 * DAY));
     let check = |ca: &str, now| certificate.check(ca.as_bytes(), now);
     assert_eq!(check(&ca, NOW), Ok(()));
@@ -58,12 +58,12 @@ fn any_broker_with_the_secret_vouches_for_the_others() {
 fn what_is_no_pair_cannot_be_shown() {
     let (one, other) = (issued(&["localhost"]), issued(&["localhost"]));
     let refused = |certificate: &str, key: &str| {
-        Certificate::read(certificate.as_bytes(), key.as_bytes()).expect_err("it cannot be shown")
+        Certificate::read(certificate.as_bytes(), key.as_bytes()).expect_err("the pair is invalid")
     };
     assert_eq!(refused(&one.certificate, &other.key), CertificateError::Apart);
     assert_eq!(refused("", &one.key), CertificateError::NoCertificate);
     assert_eq!(refused(&one.certificate, "garbage"), CertificateError::NoKey);
-    // Half a file, at whatever place it ends.
+    // Truncated files are rejected, wherever they end.
     for len in (0..one.certificate.len() - 1).step_by(7) {
         assert!(
             read(&Pem { certificate: one.certificate[..len].into(), key: one.key.clone() })

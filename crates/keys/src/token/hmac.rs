@@ -1,5 +1,5 @@
-//! HMAC-SHA256 for the token library, from the cryptography that TLS has anyway. Keys of any other kind
-//! are refused, so that no public key can pass for the shared secret.
+//! An HMAC-SHA256 provider for `jsonwebtoken`, built on `ring`, which TLS already uses. Other
+//! algorithms are rejected, so that a public key cannot be passed off as the shared secret.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwkUtils, JwtSigner, JwtVerifier};
 use jsonwebtoken::errors::{Error, ErrorKind};
@@ -7,7 +7,7 @@ use jsonwebtoken::signature::{self, Signer, Verifier};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey};
 use ring::hmac;
 
-/// What the token library signs and verifies with.
+/// The `jsonwebtoken` crypto provider, which supports only HS256.
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |algorithm, key: &EncodingKey| {
         Ok(Box::new(Hs256::new(*algorithm, key.try_get_hmac_secret()?)?))
@@ -18,9 +18,9 @@ static PROVIDER: CryptoProvider = CryptoProvider {
     jwk_utils: JwkUtils::new_unimplemented(),
 };
 
-/// Gives it to the library, which takes it once for the whole process.
+/// Installs the HS256 provider as the process-wide default of `jsonwebtoken`. Idempotent.
 pub(super) fn install() {
-    // Somebody was here before; there is no other provider in this binary.
+    // An error means that it is already installed; this binary has no other provider.
     let _ = PROVIDER.install_default();
 }
 
@@ -43,7 +43,7 @@ impl Signer<Vec<u8>> for Hs256 {
 
 impl Verifier<Vec<u8>> for Hs256 {
     fn verify(&self, message: &[u8], signed: &Vec<u8>) -> Result<(), signature::Error> {
-        // In constant time.
+        // `ring` compares in constant time.
         hmac::verify(&self.0, message, signed).map_err(|_| signature::Error::new())
     }
 }

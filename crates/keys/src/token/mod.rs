@@ -1,10 +1,8 @@
-//! Tokens: who calls, until when, signed with the secret that all brokers of a cluster share.
+//! Issues and verifies authentication tokens, signed with the secret that a cluster's brokers
+//! share.
 //!
-//! They are JSON Web Tokens with HMAC-SHA256 and the claims of the existing product, so its clients and
-//! tools work with ours and ours with its. Only these claims count: whatever else a token says, in its
-//! header or beside them, changes nothing.
-//!
-//! Law: a token is good only if every check of it passed at `now`; there is no way past one.
+//! Tokens are JWTs with HMAC-SHA256 and the same claims as in the upstream Danube project, so
+//! clients and tools of both interoperate. Other claims and header fields are ignored.
 
 mod hmac;
 #[cfg(test)]
@@ -19,80 +17,79 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// Shortest secret, in bytes: what HMAC-SHA256 puts out. A shorter one is easier to guess than a token.
+/// Minimum length of the token secret in bytes: the output size of HMAC-SHA256. A shorter secret is
+/// easier to guess than a signature.
 pub const SECRET_LEN_MIN: usize = 32;
-/// Longest token that is looked at, in bytes.
+/// Maximum token length in bytes. Longer tokens are rejected without parsing.
 pub const TOKEN_LEN_MAX: usize = 8 << 10;
-/// Whom a cluster's own tokens name as their issuer, and whom those made without a broker.
+/// Accepted `iss` claims: the first for tokens that a broker issues, the second for tokens issued
+/// offline.
 const ISSUERS: [&str; 2] = ["danube-cluster", "danube-auth"];
 /// A token that has an `aud` claim must name one of these in it (RFC 7519, section 4.1.3).
 const AUDIENCES: [&str; 3] = ["danube", ISSUERS[0], ISSUERS[1]];
-/// How far the clocks of two machines may be apart.
+/// Clock skew tolerated when checking a token's `nbf` and `iat` claims.
 const SKEW_MS: u64 = 5_000;
 
-/// Why a secret is not taken.
+/// The token secret is too short.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the token secret has {len} bytes and needs {SECRET_LEN_MIN}; make one with \
-     `head -c 32 /dev/urandom | base64`"
+    "the token secret has {len} bytes and needs {SECRET_LEN_MIN}; generate one with `head -c \
+     32 /dev/urandom | base64`"
 )]
 pub struct TokenKeyError {
-    /// Its length.
+    /// Length of the rejected secret in bytes.
     pub len: usize,
 }
 
-/// Why a token is refused.
+/// Why a token was rejected. The messages complete a sentence whose subject is the token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It is no token, or one with claims that cannot be.
+    /// The token is too long, is not a JWT, or has missing or invalid claims.
     #[error("it is malformed")]
     Malformed,
-    /// Somebody else signed it, or nobody.
     #[error("it was not signed with this cluster's secret")]
     Signature,
-    /// It is none of this product's.
+    /// The token's `iss` claim is not one of the accepted issuers.
     #[error("its issuer is not this cluster")]
     Issuer,
-    /// It was issued for another service.
+    /// The token's `aud` claim names only other services.
     #[error("it is meant for another service; leave out its `aud` claim, or add `danube` to it")]
     Audience,
-    /// Its time is over.
     #[error("it has expired")]
     Expired,
-    /// Its time has not come.
+    /// The token's `nbf` or `iat` claim is in the future.
     #[error("it is not valid yet; compare the clocks of the two machines")]
     NotYet,
 }
 
-/// What a token says.
+/// The identity and validity period that a token asserts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenOf {
-    /// Whom it was issued to; a revocation names it.
+    /// The token's `sub` claim, which revocations are matched against.
     pub subject: PrincipalName,
-    /// Who calls with it.
+    /// The principal that the token authenticates.
     pub principal: Principal,
-    /// When it was issued, if it says so.
+    /// The token's `iat` claim, if present.
     pub issued_at: Option<WallMs>,
-    /// From when on it is refused.
+    /// The time from which the token is rejected as expired.
     pub expires_at: WallMs,
 }
 
-/// A token that was made.
+/// A newly issued token with its claims.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// What a client sends.
+    /// The encoded JWT that a client sends.
     pub token: String,
-    /// What it says.
     pub of: TokenOf,
 }
 
 impl fmt::Debug for Issued {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issued").field("token", &"***").field("of", &self.of).finish()
+        f.debug_struct("IssuedToken").field("token", &"***").field("claims", &self.of).finish()
     }
 }
 
-/// The claims as they are signed. Seconds, where they are times.
+/// The JSON payload of a token. Times are Unix seconds.
 #[derive(Serialize, Deserialize)]
 struct Claims {
     sub: String,
@@ -125,7 +122,7 @@ impl Audience {
     }
 }
 
-/// Seconds since 1970. Tokens issued here have whole ones, which every client can read.
+/// A JWT timestamp in Unix seconds. Issued tokens use whole seconds, which every client can parse.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(untagged)]
 enum NumericDate {
@@ -145,7 +142,7 @@ impl NumericDate {
     }
 }
 
-/// The secret that makes and reads tokens.
+/// The HMAC key that signs and verifies tokens.
 #[derive(Clone)]
 pub struct TokenKey {
     encoding: EncodingKey,
@@ -160,17 +157,18 @@ impl fmt::Debug for TokenKey {
 }
 
 impl TokenKey {
-    /// A key of `secret`.
+    /// Creates a token key from a shared secret.
     ///
     /// # Errors
-    /// [`TokenKeyError`] for one that could be guessed.
+    /// Fails if the secret is shorter than [`SECRET_LEN_MIN`] bytes.
     pub fn new(secret: &Zeroizing<Vec<u8>>) -> Result<TokenKey, TokenKeyError> {
         if secret.len() < SECRET_LEN_MIN {
             return Err(TokenKeyError { len: secret.len() });
         }
         hmac::install();
         let mut validation = Validation::new(Algorithm::HS256);
-        // `verify` checks times and audience: the library would read the clock.
+        // `verify` checks the times and the audience itself, because `jsonwebtoken` would read the
+        // system clock.
         validation.validate_exp = false;
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
@@ -181,20 +179,20 @@ impl TokenKey {
         })
     }
 
-    /// The signature of what is no token.
+    /// Returns the HMAC-SHA256 signature of arbitrary text, for peer credentials.
     pub(crate) fn sign(&self, text: &str) -> String {
         jsonwebtoken::crypto::sign(text.as_bytes(), &self.encoding, Algorithm::HS256)
-            .expect("the key is one for HS256")
+            .expect("the key is an HS256 key")
     }
 
-    /// Whether [`sign`](Self::sign) has made `signature`; compared in constant time.
+    /// Returns whether `signature` is this key's signature of `text`. Compares in constant time.
     pub(crate) fn has_signed(&self, text: &str, signature: &str) -> bool {
         jsonwebtoken::crypto::verify(signature, text.as_bytes(), &self.decoding, Algorithm::HS256)
             .unwrap_or(false)
     }
 
-    /// A token for `principal` that is good from now on for `ttl_ms`. `is_cluster` says whether a broker
-    /// makes it, or somebody who only has the secret.
+    /// Issues a token for `principal` that is valid for `ttl_ms` from `now`. `is_cluster` selects
+    /// the `iss` claim: `true` when a broker issues the token, `false` for an offline tool.
     pub fn issue(
         &self,
         principal: Principal,
@@ -221,18 +219,22 @@ impl TokenKey {
             issued_at: Some(WallMs(issued_s * 1_000)),
             expires_at: WallMs(expires_s.saturating_mul(1_000)),
         };
-        Issued { token: token.expect("text and numbers are JSON, and the key is a secret"), of }
+        Issued {
+            token: token.expect("the claims serialize to JSON and the key is an HS256 key"),
+            of,
+        }
     }
 
-    /// What signs, for those who try to get in with claims of their own.
+    /// Returns the signing key, so that the fuzzer can sign arbitrary claims.
     pub(crate) fn encoding(&self) -> &EncodingKey {
         &self.encoding
     }
 
-    /// Who calls with `token`.
+    /// Verifies a token's signature, issuer, audience and validity at `now`, and returns its
+    /// claims.
     ///
     /// # Errors
-    /// [`TokenError`], which says what is wrong and nothing of what it says.
+    /// [`TokenError`] names the failed check and reveals none of the token's content.
     pub fn verify(&self, token: &str, now: WallMs) -> Result<TokenOf, TokenError> {
         if token.len() > TOKEN_LEN_MAX {
             return Err(TokenError::Malformed);
@@ -260,7 +262,7 @@ impl TokenKey {
             return Err(TokenError::NotYet);
         }
         let name = |text: &str| PrincipalName::parse(text).map_err(|_| TokenError::Malformed);
-        // A broker shows a certificate; nobody becomes one by what a token says.
+        // No token can grant the broker role; brokers authenticate with certificates.
         let kind = PrincipalKind::parse(&principal_type).map_err(|_| TokenError::Malformed)?;
         Ok(TokenOf {
             subject: name(&sub)?,

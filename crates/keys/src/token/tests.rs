@@ -1,4 +1,4 @@
-//! Tokens that must not pass, each made by hand.
+//! Tests of token verification with hand-built valid and invalid tokens.
 
 use super::*;
 use base64::Engine as _;
@@ -22,7 +22,7 @@ fn claims() -> Value {
     })
 }
 
-/// A token of any header and claims, signed with `secret`.
+/// Builds a token from an arbitrary header and claims, signed with `secret`.
 fn signed(header: &Value, claims: &str, secret: &[u8]) -> String {
     let message = format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims));
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, secret);
@@ -49,7 +49,7 @@ fn what_was_issued_is_read_until_it_expires() {
     assert_eq!(issued.of.principal, principal);
     assert_eq!(key().verify(&issued.token, WallMs(NOW.0 + 60_000)), Err(TokenError::Expired));
     assert!(!format!("{issued:?} {:?}", key()).contains(&issued.token));
-    // Those of the existing product's tools pass as well.
+    // Tokens from the upstream Danube project's tools are accepted too.
     assert!(key().verify(&ours(&claims()), NOW).is_ok());
 }
 
@@ -152,7 +152,7 @@ fn attack_7_a_flood_of_claims_is_refused_before_it_is_read() {
     }
     assert_eq!(refusal(&ours(&many)), TokenError::Malformed);
     assert_eq!(refusal(&"x".repeat(10 << 20)), TokenError::Malformed);
-    // Which of two counts would be anybody's guess.
+    // A duplicate claim is ambiguous, so the token is rejected.
     let twice = claims().to_string().replacen('{', "{\"sub\":\"root\",", 1);
     let header = json!({"alg": "HS256"});
     assert_eq!(refusal(&signed(&header, &twice, &secret(7))), TokenError::Malformed);

@@ -1,7 +1,7 @@
-//! Who belongs to the cluster: who has a vote, how they do, and how that changes.
+//! Raft membership: listing members with their liveness, and adding, promoting and removing them.
 //!
-//! Law: one change at a time, and none that leaves the cluster without a majority that is alive. A leader never removes
-//! itself: it lets another one lead first.
+//! Invariant: changes run one at a time, and none may leave the cluster without a live quorum. A
+//! leader never removes itself; it steps down first.
 
 use crate::cluster::{Cluster, Heard};
 use crate::peers::{Answer, Ask, Enrol, Refusal, Who};
@@ -15,43 +15,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// A broker that was heard of so lately is alive.
+/// A broker that responded within this period counts as alive. Also the timeout of membership
+/// queries.
 const ALIVE: Duration = Duration::from_secs(2);
-/// Log entries that a broker may lack and have caught up all the same.
+/// Maximum replication lag, in Raft log entries, at which a learner may be promoted to voter.
 const BEHIND_MAX: u64 = 100;
-/// How long a broker may take to say that it is there.
+/// Timeout for pinging a broker directly when the leader is unavailable.
 const ANSWER: Duration = Duration::from_millis(500);
-/// How long it may take until another broker leads.
+/// How long a leader that steps down waits for another broker to be elected.
 const HAND_OVER: Duration = Duration::from_secs(8);
 
-/// One broker of the cluster, as its leader has heard.
+/// A broker's Raft role, liveness and replication lag, normally as seen by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The broker.
     pub node: NodeId,
-    /// Where other brokers reach it.
+    /// The broker's advertised Raft address.
     pub address: String,
-    /// Whether it has a vote.
+    /// Whether the broker is a Raft voter rather than a learner.
+    #[serde(rename = "votes")]
     pub votes: bool,
-    /// Whether it leads.
+    #[serde(rename = "leads")]
     pub leads: bool,
-    /// For how long nothing was heard of it.
+    /// Milliseconds since the broker last responded to a peer RPC.
     pub silent_ms: u64,
-    /// How often in a row nobody took a connection at its address.
+    /// Number of consecutive connection attempts that the broker's address refused.
+    #[serde(rename = "refused")]
     pub refused: u32,
-    /// Log entries that it lacks; `None` where that is not known.
+    /// Number of Raft log entries that the broker lags behind the leader, if known.
+    #[serde(rename = "behind")]
     pub behind: Option<u64>,
 }
 
 impl Member {
-    /// Whether it was heard of just now.
+    /// Returns whether the broker responded within the last two seconds.
     pub fn is_alive(&self) -> bool {
         self.silent_ms < ALIVE.as_millis() as u64
     }
 }
 
 impl Cluster {
-    /// Everybody, by number. Only a leader has heard of the others.
+    /// Lists the members by node id from local state. Liveness is meaningful only on the leader.
     pub(crate) fn members(&self) -> Vec<Member> {
         let Ok(metrics) = self.metrics() else { return Vec::new() };
         let now = Instant::now();
@@ -60,7 +63,8 @@ impl Cluster {
         let mut heard = self.heard();
         let member = |(node, at): (&u64, &BasicNode)| {
             let is_here = *node == self.node;
-            // Whoever has just begun to lead gives everybody the time to be heard of.
+            // A new leader starts each peer's silence timer now, so that peers have time to
+            // respond.
             let of = heard.entry(*node).or_insert(Heard { at: now, refused: 0 });
             let silent =
                 if is_here { Duration::ZERO } else { now.saturating_duration_since(of.at) };
@@ -77,26 +81,27 @@ impl Cluster {
         known.membership_config.nodes().map(member).collect()
     }
 
-    /// The number of the broker at `address`.
+    /// Returns the node id of the broker at `address`.
     ///
     /// # Errors
-    /// `Precondition`: none answers there.
+    /// `Precondition` if no broker responds there.
     pub(crate) async fn who_is(&self, address: &str) -> Result<NodeId, Fault> {
         let answer = timeout(ALIVE, self.ask::<Who>((None, address), Ask::Who, &[])).await;
         let why = match answer {
             Ok(Ok(Ok(who))) => return Ok(NodeId(who.node)),
             Ok(Ok(Err(refusal))) => crate::cluster::fault(refusal).message,
             Ok(Err(unsent)) => unsent.why,
-            Err(_) => "it does not answer".to_owned(),
+            Err(_) => "the request timed out".to_owned(),
         };
         Err(Fault::precondition(format!(
-            "there is no broker at `{}` that waits for others: {why}; give its address for brokers (--raft-addr, port \
-             7650 unless it was said)",
+            "there is no broker at `{}` that accepts peer connections: {why}; give the \
+             broker's Raft address (--raft-addr, port 7650 by default)",
             address.escape_debug()
         )))
     }
 
-    /// Everybody, if this broker leads. Else it forgets how they do: it hears of them no more.
+    /// On the leader, completes any pending membership change, updates the suspected brokers and
+    /// returns all members. On a follower, clears the stale liveness data and returns `None`.
     pub(crate) async fn led_members(&self) -> Option<Vec<Member>> {
         if !self.leads() {
             self.heard().clear();
@@ -109,7 +114,8 @@ impl Cluster {
         Some(members)
     }
 
-    /// Everybody, as the leader has heard, or else as they answer now.
+    /// Returns the members as the leader sees them. If the leader is unavailable, pings each member
+    /// directly.
     pub(crate) async fn survey(&self) -> Vec<Member> {
         let known = timeout(ALIVE, self.ask_members()).await;
         if let Ok(Ok(members)) = known {
@@ -125,10 +131,11 @@ impl Cluster {
         members
     }
 
-    /// Changes who belongs to the cluster, whoever leads.
+    /// Applies a membership change through the Raft leader.
     ///
     /// # Errors
-    /// `Precondition` for what cannot be; `Retry` without a leader, or while another change is under way.
+    /// `Precondition` if the change is not allowed; `Retry` if there is no leader or another change
+    /// is in progress.
     pub(crate) async fn enrol(&self, change: &Enrol) -> Result<(), Fault> {
         self.at_leader(|| Ask::Enrol(change.clone()), || self.enrol_here(change)).await
     }
@@ -166,8 +173,8 @@ impl Cluster {
         let voters = members.iter().filter(|member| member.votes).count();
         if voters >= voters_max {
             return refused(format!(
-                "broker {node} cannot get a vote: {voters} have one, and there may be {voters_max}; it serves \
-                 topics all the same"
+                "broker {node} cannot become a voter: the cluster has {voters} voters and \
+                 the limit is {voters_max}; it still serves topics as a non-voter"
             ));
         }
         if !member.is_alive() || member.behind.is_none_or(|behind| behind > BEHIND_MAX) {
@@ -186,8 +193,9 @@ impl Cluster {
         let (voters, alive) = (left().count(), left().filter(|other| other.is_alive()).count());
         if alive * 2 <= voters {
             return refused(format!(
-                "broker {node} cannot be removed: of the {voters} votes that are left then, {alive} would be \
-                 alive, and more than half must be; bring the others back, or add brokers first"
+                "broker {node} cannot be removed: only {alive} of the {voters} remaining \
+                 voters are alive, which is not a majority; restart the others or add brokers \
+                 first"
             ));
         }
         if node == self.node {
@@ -197,7 +205,7 @@ impl Cluster {
         self.change(ChangeMembers::RemoveVoters([node].into())).await
     }
 
-    /// Lets another broker lead.
+    /// Steps down by pausing heartbeats and elections until another broker becomes leader.
     async fn hand_over(&self) -> Answer<()> {
         let raft = self.raft()?;
         raft.runtime_config().heartbeat(false);
@@ -207,11 +215,12 @@ impl Cluster {
         let led = timeout(HAND_OVER, other).await.is_ok();
         raft.runtime_config().heartbeat(true);
         raft.runtime_config().elect(true);
-        let stays = "this broker leads, and no other one took over; nothing was changed, try again";
+        let stays = "this broker is the leader and no other broker took over; nothing was changed, try \
+             again";
         if led { Ok(()) } else { Err(Refusal::Fault(Fault::retry(stays))) }
     }
 
-    /// Finishes what a leader began that is gone.
+    /// Completes a joint-consensus membership change that a previous leader left unfinished.
     pub(crate) async fn finish_change(&self) {
         let Ok(metrics) = self.metrics() else { return };
         let open = {
@@ -223,7 +232,7 @@ impl Cluster {
             && let Err(refusal) = self.change(ChangeMembers::ReplaceAllVoters(votes)).await
         {
             let why = crate::cluster::fault(refusal);
-            tracing::warn!(%why, "a change of who has a vote is not finished yet");
+            tracing::warn!(%why, "failed to complete a pending change of Raft voters");
         }
     }
 
@@ -232,19 +241,19 @@ impl Cluster {
         match self.raft()?.change_membership(change, false).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => retry(
-                "the cluster's leader has changed; look who belongs to it, and try again".into(),
+                "the cluster's leader changed during the membership change; check `danube \
+                 ctl cluster status` and try again"
+                    .into(),
             ),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_),
-            ))) => {
-                retry("another change of who belongs to the cluster is under way; try again".into())
-            }
-            Err(error) => refused(format!("the cluster's members cannot be changed so: {error}")),
+            ))) => retry("another membership change is in progress; try again".into()),
+            Err(error) => refused(format!("the membership change was rejected: {error}")),
         }
     }
 }
 
-/// Log entries that `node` lacks.
+/// Returns how many Raft log entries `node` lags behind this broker, if known.
 fn behind(known: &EngineMetrics, node: u64) -> Option<u64> {
     let last = known.last_log_index.unwrap_or(0);
     if node == known.id {
@@ -257,7 +266,8 @@ fn behind(known: &EngineMetrics, node: u64) -> Option<u64> {
 fn found(members: &[Member], node: u64) -> Answer<&Member> {
     let unknown = || {
         Refusal::Fault(Fault::not_found(format!(
-            "broker {node} does not belong to this cluster; `danube ctl cluster status` shows who does"
+            "broker {node} does not belong to this cluster; `danube ctl cluster status` \
+             lists the members"
         )))
     };
     members.iter().find(|member| member.node.0 == node).ok_or_else(unknown)

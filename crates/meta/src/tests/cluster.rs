@@ -1,4 +1,4 @@
-//! Several nodes in one process, whose letters go through a place where they can be held up.
+//! Multi-node Raft tests in one process, over an in-memory network that can be partitioned.
 
 use super::{create, topic};
 use crate::cluster::Post;
@@ -11,10 +11,10 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// Longer than anything here takes; a test that needs it has failed.
+/// Generous timeout for any step of a test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Where letters pass: who is there, and whom they do not reach.
+/// In-memory network that routes peer RPCs by address and can partition nodes.
 #[derive(Clone, Default)]
 struct Net(Arc<Mutex<State>>);
 
@@ -24,7 +24,7 @@ struct State {
     cut_off: BTreeSet<String>,
 }
 
-/// The way of one node to the others.
+/// One node's transport on the test network, with that node's address.
 struct Way(Net, String);
 
 impl Net {
@@ -44,7 +44,8 @@ impl Peers for Way {
         let post = state.posts.get(to).cloned();
         let to = to.to_owned();
         Box::pin(async move {
-            let unsent = |is_refused| Err(Unsent { is_refused, why: format!("{to} is away") });
+            let unsent =
+                |is_refused| Err(Unsent { is_refused, why: format!("{to} is unreachable") });
             match post {
                 _ if is_cut => unsent(false),
                 None => unsent(true),
@@ -63,7 +64,7 @@ fn node(address: &str) -> Node {
     Node { dir: tempfile::tempdir().expect("a directory"), address: address.to_owned() }
 }
 
-/// How a node is started.
+/// Startup options of a test node.
 #[derive(Clone, Copy, Default)]
 struct As<'a> {
     number: u64,
@@ -95,13 +96,13 @@ async fn open(net: &Net, node: &Node, how: As<'_>, told: Option<mpsc::Sender<Wai
     timeout(PATIENCE, opened).await.expect("it does not wait for ever").expect("the catalog opens")
 }
 
-/// Ends a node as its others see it when its process is gone.
+/// Stops a node so that its peers see refused connections, as after a process exit.
 async fn close(net: &Net, node: &Node, meta: Meta) {
     net.0.lock().unwrap().posts.remove(&node.address);
     meta.close().await;
 }
 
-/// Proposes until somebody leads.
+/// Creates a topic, retrying until the cluster has a leader.
 async fn make(meta: &Meta, name: &str) {
     let making = async {
         loop {
@@ -113,7 +114,7 @@ async fn make(meta: &Meta, name: &str) {
         }
     };
     timeout(PATIENCE, making).await.expect("there is a leader by then");
-    assert!(meta.view().topic(&topic(name)).is_some(), "who proposes sees it");
+    assert!(meta.view().topic(&topic(name)).is_some(), "the proposer sees its own change");
 }
 
 const SEEDS: [&str; 3] = ["a", "b", "c"];
@@ -146,14 +147,14 @@ async fn three_that_start_together_are_one_cluster_and_miss_none_of_them() {
         make(meta, &format!("/default/t{at}")).await;
     }
     agree(&[&nodes[0].1, &nodes[1].1, &nodes[2].1]).await;
-    let leader = nodes[0].1.stats().leader.expect("somebody leads");
+    let leader = nodes[0].1.stats().leader.expect("there is a leader");
     let [one, two, three] = nodes;
     let (mut gone, mut left): (Vec<_>, Vec<_>) =
         [one, two, three].into_iter().partition(|(_, meta)| meta.node() == leader);
     let (node, meta) = gone.pop().expect("it is one of them");
     close(&net, &node, meta).await;
     make(&left[0].1, "/default/without-it").await;
-    // What it missed it has before anybody sees it.
+    // The restarted node catches up before `open` returns.
     let back =
         open(&net, &node, As { number: 99, seeds: &SEEDS, waits: false, ..As::default() }, None)
             .await;
@@ -170,13 +171,13 @@ async fn a_leader_that_is_cut_off_changes_nothing() {
     let net = Net::default();
     let nodes = three(&net).await;
     make(&nodes[0].1, "/default/before").await;
-    let leader = nodes[0].1.stats().leader.expect("somebody leads");
+    let leader = nodes[0].1.stats().leader.expect("there is a leader");
     let is_leader = |(_, meta): &&(Node, Meta)| meta.node() == leader;
     let (cut, old) = nodes.iter().find(is_leader).expect("it is one of them");
     let (_, other) = nodes.iter().find(|node| !is_leader(node)).expect("there are others");
     net.cut_off(&cut.address);
     let lost = old.propose(create("/default/lost"), WallMs(1)).await;
-    assert_eq!(lost.expect_err("nobody confirms it").kind, FaultKind::Retry);
+    assert_eq!(lost.expect_err("there is no quorum").kind, FaultKind::Retry);
     make(other, "/default/after").await;
     let away = other.members().await.expect("they know each other");
     let away: Vec<_> = away.iter().filter(|member| !member.is_alive()).collect();
@@ -202,7 +203,7 @@ async fn one_that_was_alone_grows_and_gives_way() {
     let refused = Meta::open(MetaOptions::new(first.dir.path())).await;
     assert!(refused.is_err(), "it is open");
 
-    // Another one waits until it is added, and says as whom.
+    // A second node waits to be added and reports its node id.
     let second = node("b");
     let (told, mut waits) = mpsc::channel(16);
     let opening =
@@ -218,13 +219,13 @@ async fn one_that_was_alone_grows_and_gives_way() {
     make(&joined, "/default/ours").await;
     let promote = |node, voters_max| Enrol::Promote { node, voters_max };
     let full = meta.enrol(promote(7, 1)).await.expect_err("there is one vote");
-    assert!(full.message.contains("there may be 1"), "{full}");
+    assert!(full.message.contains("the limit is 1"), "{full}");
     let promoted = async { while meta.enrol(promote(7, 5)).await.is_err() {} };
     timeout(PATIENCE, promoted).await.expect("it catches up");
-    let unknown = meta.enrol(promote(8, 5)).await.expect_err("nobody knows it");
+    let unknown = meta.enrol(promote(8, 5)).await.expect_err("it is not a member");
     assert_eq!(unknown.kind, FaultKind::NotFound);
 
-    // A wiped machine at its address is somebody else.
+    // A wiped machine at the same address is a different node.
     let stranger = node("b");
     net.0.lock().unwrap().posts.remove("b");
     let (told, mut waits) = mpsc::channel(16);
@@ -240,21 +241,21 @@ async fn one_that_was_alone_grows_and_gives_way() {
         while meta.members().await.expect("it leads").iter().any(is_there) {}
     };
     tokio::select! {
-        _ = opening => panic!("it belongs to nobody"),
-        looked = timeout(PATIENCE, looking) => looked.expect("the one that was there is missed"),
+        _ = opening => panic!("the wiped node must not join"),
+        looked = timeout(PATIENCE, looking) => looked.expect("the original node is reported as not alive"),
     }
     net.0.lock().unwrap().posts.remove("b");
     joined.close().await;
     let joined = open(&net, &second, As { number: 1, ..As::default() }, None).await;
     assert_eq!(joined.node(), NodeId(7));
 
-    // The leader lets the other one lead, and is gone then.
+    // The leader steps down and is then removed.
     let removed = async {
         while let Err(fault) = joined.enrol(Enrol::Remove { node: 1 }).await {
             println!("{fault}");
         }
     };
-    timeout(PATIENCE, removed).await.expect("it gives way");
+    timeout(PATIENCE, removed).await.expect("the old leader is removed");
     make(&joined, "/default/without-it").await;
     let left = joined.members().await.expect("it leads");
     assert_eq!(left.iter().map(|member| member.node.0).collect::<Vec<_>>(), [7]);
@@ -276,13 +277,13 @@ async fn those_that_are_left_go_on_with_the_longest_log_and_the_others_have_no_s
     let left = As { seeds: &["a", "d"], recovers: true, ..As::default() };
     let (first, learner) = tokio::join!(open(&net, &a, left, None), open(&net, &d, left, None));
     assert!(learner.view().topic(&topic("/default/late")).is_some());
-    // The two that were taken for gone are a majority of what they know.
+    // The two excluded brokers still form a quorum of the old membership.
     let before = As { seeds: &SEEDS, ..As::default() };
     let (second, _third) = tokio::join!(open(&net, &b, before, None), open(&net, &c, before, None));
     make(&second, "/default/theirs").await;
     make(&first, "/default/ours").await;
     assert!(first.view().topic(&topic("/default/theirs")).is_none());
-    // The file may stay, though those two answer now.
+    // Restarting with the same recovery file works, although the excluded brokers now respond.
     close(&net, &a, first).await;
     make(&open(&net, &a, left, None).await, "/default/again").await;
 }

@@ -1,9 +1,10 @@
-//! Files that are not what we left: each gives an error that names it, or the whole catalog.
+//! Tests that a damaged catalog file either opens with all its data or fails with an error that
+//! names it.
 
 use super::*;
 use std::path::PathBuf;
 
-/// A directory with a closed catalog in it, its file, and what the catalog holds.
+/// Creates and closes a catalog, and returns its directory, file path and content.
 async fn closed() -> (tempfile::TempDir, PathBuf, Catalog) {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
@@ -28,11 +29,12 @@ async fn a_file_of_another_kind_is_damaged() {
         std::fs::write(dir.path().join("raft.redb"), &bytes).expect("written");
         refusal(dir.path()).await;
         let kept = std::fs::read(dir.path().join("raft.redb")).expect("there");
-        assert!(kept == bytes, "nobody mends what they do not understand");
+        assert!(kept == bytes, "an unrecognized file is left unchanged");
     }
 }
 
-/// Flips a byte in each used block of `sound` and opens what comes of it.
+/// Flips one byte in each used block of `sound` in turn, and checks that the file opens intact or
+/// is rejected.
 async fn flip_every_block(sound: &[u8], confirmed: &Catalog) {
     let (mut whole, mut refused) = (0, 0);
     for (block, bytes) in sound.chunks(512).enumerate() {
@@ -66,7 +68,7 @@ async fn a_flipped_byte_is_found_or_did_not_matter() {
     flip_every_block(&std::fs::read(&path).expect("there"), &confirmed).await;
 }
 
-/// After a crash the database mends what the crash cut off; it must not take damage for that.
+/// redb's crash recovery must not mistake corruption for an interrupted commit and roll it back.
 #[tokio::test]
 async fn a_flipped_byte_after_a_crash_loses_no_confirmed_change() {
     let dir = tempfile::tempdir().expect("a directory");

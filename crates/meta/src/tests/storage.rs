@@ -1,4 +1,4 @@
-//! The storage as the consensus library judges it, and the stored form of its records.
+//! Runs openraft's storage test suite, and pins the stored format of Raft records.
 
 use super::*;
 use crate::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
@@ -37,8 +37,8 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(pinned: &str, reco
     assert_eq!(&serde_json::from_str::<T>(pinned).expect("our own JSON"), record);
 }
 
-/// The form of these records is the consensus library's; a changed line means that an update of it
-/// can no longer read the files of the last release.
+/// openraft defines the format of these records. A failure means that an openraft upgrade can no
+/// longer read the files of the last release.
 #[test]
 fn the_stored_form_of_the_records_is_pinned() {
     let pinned = include_str!("../../../../docs/formats/golden/raft-records.jsonl");

@@ -1,8 +1,9 @@
-//! Windows of history on this disk, so that the second reader does not cost the store's requests and time again.
+//! On-disk cache for blocks of offloaded segments, so that repeated reads cost no object store
+//! requests.
 //!
-//! One file of equal slots, filled in turn; it has no name, and goes with the process. Objects never change, so nothing is stale.
-//!
-//! Law: what comes out has its checksum. A disk that fails, or a slot that is just being replaced, is a miss.
+//! The cache is one unlinked file of equal slots, reused in FIFO order, and disappears with the
+//! process. Objects are immutable, so entries never go stale. Every read is verified by checksum; a
+//! disk error or a slot that is being overwritten counts as a miss.
 
 use super::{Key, WINDOW};
 use bytes::Bytes;
@@ -17,10 +18,10 @@ pub(super) struct Cache {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     slots_max: u64,
-    /// Made when it is first needed.
+    /// The cache file, created on the first write.
     file: OnceLock<Option<Arc<dyn DiskFile>>>,
     slots: Mutex<HashMap<Key, Slot>>,
-    /// The oldest in front. Held by the one who writes.
+    /// Cached blocks and their file offsets, oldest first. This lock also serializes writers.
     order: Mutex<VecDeque<(Key, u64)>>,
 }
 
@@ -32,20 +33,21 @@ struct Slot {
 }
 
 impl Cache {
-    /// `None` where not even one window fits.
+    /// Creates the cache, or returns `None` if `bytes_max` is less than one block.
     pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, bytes_max: u64) -> Option<Cache> {
         let (slots_max, (file, slots, order)) = (bytes_max / WINDOW, Default::default());
         (slots_max > 0).then_some(Cache { disk, path, slots_max, file, slots, order })
     }
 
-    /// Waits for the disk.
+    /// Returns a cached block, or `None` on a miss. Blocks on disk I/O.
     pub(super) fn get(&self, key: &Key) -> Option<Bytes> {
         let Slot { at, len, crc } = *self.slots.lock().get(key)?;
         let bytes = self.file.get()?.as_ref()?.read_new(at, len).ok()?;
         (crc32c::crc32c(&bytes) == crc).then(|| bytes.into())
     }
 
-    /// Keeps a window, unless the disk is busy with another: nothing queues up for one that is slower than the store.
+    /// Caches a block. Skips it if another write is in progress, so that no queue builds up when
+    /// the disk is slower than the object store.
     pub(super) fn put(&self, key: Key, bytes: &[u8]) {
         let Some(mut order) = self.order.try_lock() else { return };
         let Some(file) = self.file.get_or_init(|| self.make()) else { return };
@@ -63,13 +65,13 @@ impl Cache {
     }
 
     fn make(&self) -> Option<Arc<dyn DiskFile>> {
-        // One that a crash has left.
+        // Remove a cache file left by a crash.
         let _ = self.disk.remove(&self.path);
         let made = self
             .disk
             .create(&self.path)
             .and_then(|file| self.disk.remove(&self.path).map(|()| file));
-        made.inspect_err(|error| tracing::warn!(path = %self.path.display(), %error, "history is read without a cache on disk")).ok()
+        made.inspect_err(|error| tracing::warn!(path = %self.path.display(), %error, "failed to create the disk cache; reading offloaded segments without it")).ok()
     }
 }
 

@@ -1,6 +1,6 @@
-//! Which of the files that the store has stay on the disk.
+//! Local retention: decides which uploaded segments stay on the local disk.
 //!
-//! Law: only what the newest stored state names may leave.
+//! Invariant: only segments referenced by the newest remote checkpoint are offloaded.
 
 use super::AwayDisk;
 use danube_core::WallMs;
@@ -10,25 +10,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long files stay away that a new state names. It may be that of a failover, which needs disk and store for itself.
+/// Delay between a new remote checkpoint and downloading its offloaded segments. The checkpoint may
+/// come from a failover, which needs the disk and network bandwidth first.
 const RETURN_PAUSE: Duration = Duration::from_secs(5);
 
-/// What stays. Without any limit all does, and files that have left come back.
+/// Limits on the uploaded segments that are kept on the local disk. With no limit set, all are kept
+/// and offloaded segments are downloaded again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LocalRetention {
-    /// So many bytes at most.
+    /// Maximum total size of uploaded segments kept on the local disk.
     pub bytes_max: Option<u64>,
-    /// Only files with a message from this time on.
+    /// Segments whose newest message is older than this time are offloaded.
     pub since: Option<WallMs>,
 }
 
 impl LocalRetention {
-    /// Whether anything has to leave, ever.
+    /// Returns whether a size or age limit is set.
     pub fn is_limited(&self) -> bool {
         *self != LocalRetention::default()
     }
 
-    /// Those of `here` that leave. Where there is a choice those that were compacted go first, as they are the oldest.
+    /// Selects the local segments to offload: first those past the age limit, then others until the
+    /// size limit is met. Compacted segments go before journal files because they are older.
     fn leaving(self, mut here: Vec<StoredFile>) -> Vec<StoredFile> {
         let is_old = |file: &StoredFile| self.since.is_some_and(|since| file.newest < since);
         here.sort_by(|a, b| (!is_old(a), &a.path).cmp(&(!is_old(b), &b.path)));
@@ -42,19 +45,20 @@ impl LocalRetention {
     }
 }
 
-/// A sealed file that the store has in full.
+/// A sealed log file that is fully uploaded to the object store.
 #[derive(Debug, Clone)]
 pub(crate) struct StoredFile {
     pub path: PathBuf,
-    /// Its name in the store.
+    /// Name of the segment's object in the object store.
     pub object: String,
     pub len: u64,
-    /// When its newest message was written.
+    /// Write time of the newest message in the segment.
     pub newest: WallMs,
 }
 
 impl AwayDisk {
-    /// Keeps to `retention` whenever that or the `files` change, for as long as somebody says both.
+    /// Applies local retention each time `files` or `retention` changes. Returns when either sender
+    /// is dropped.
     pub(crate) async fn keep_room(
         self: Arc<Self>,
         mut files: watch::Receiver<Vec<StoredFile>>,
@@ -76,7 +80,7 @@ impl AwayDisk {
             );
             let made = tokio::task::spawn_blocking(move || disk.make_room(files, retention)).await;
             if let Ok(Err(error)) = made {
-                tracing::warn!(%error, "files of the log that the store has cannot leave the disk, or come back");
+                tracing::warn!(%error, "failed to offload or download a segment while applying local retention");
             }
         }
     }

@@ -1,12 +1,10 @@
-//! Profiles: credentials under a name, in the files where the tools of AWS have them.
-//!
-//! Law: what is not there is an error that names the file; no secret is in it.
+//! Reads a named profile from the AWS credentials and config files.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{env, fs};
 
-/// What the files call it, and what we do.
+/// AWS profile keys and the storage options that they map to.
 const KEYS: [(&str, &str); 4] = [
     ("aws_access_key_id", "access_key"),
     ("aws_secret_access_key", "secret_key"),
@@ -14,10 +12,11 @@ const KEYS: [(&str, &str); 4] = [
     ("region", "region"),
 ];
 
-/// The options that profile `name` stands for.
+/// Returns the storage options defined by the AWS profile `name`.
 ///
 /// # Errors
-/// Where it was looked for in vain.
+/// Fails if the profile has no access key. The message names the files searched and contains no
+/// secret.
 pub(super) fn options(name: &str) -> Result<BTreeMap<String, String>, String> {
     let file = |variable: &str, usual: &str| {
         let usual = || PathBuf::from(env::var_os("HOME").unwrap_or_default()).join(usual);
@@ -40,7 +39,7 @@ pub(super) fn options(name: &str) -> Result<BTreeMap<String, String>, String> {
     ))
 }
 
-/// What `text` says below `[name]`.
+/// Returns the storage options in section `[name]` of an INI file.
 fn section(text: &str, name: &str) -> BTreeMap<String, String> {
     let mut is_here = false;
     let mut found = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! A store that keeps its word, and some that do not.
+//! Tests of the probe against correct and faulty object stores.
 
 use super::*;
 use async_trait::async_trait;
@@ -11,16 +11,16 @@ use object_store::{
 };
 use std::sync::Arc;
 
-/// What a store does wrong.
+/// A defect that the faulty test object store simulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lie {
-    /// It takes no notice of the condition of a create.
+    /// Ignores the condition of a create-if-absent.
     Overwrites,
-    /// It looks whether an object is there, and writes it then.
+    /// Checks for existence and then writes, not atomically.
     LooksFirst,
-    /// Its lists lag behind.
+    /// Omits an object from listings.
     ListsLate,
-    /// It answers nothing.
+    /// Fails every write with a connection error.
     IsAway,
 }
 
