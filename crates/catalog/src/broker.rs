@@ -5,9 +5,9 @@
 //! Law: a topic goes to a broker that is there and takes some; it stays with the topics that it works with, which are the
 //! partitions of its name and their dead letters, so that a dead letter and what it was are in one log.
 
-use crate::{Catalog, Map, Tail, Topic, is_audit_topic};
+use crate::{Catalog, Map, Topic, is_audit_topic};
 use danube_core::fault::Fault;
-use danube_core::ids::{Incarnation, NodeId, TopicId, WallMs};
+use danube_core::ids::{Incarnation, NodeId, Offset, TopicId, WallMs};
 use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,15 @@ pub struct Broker {
     /// Topics that failed over from it, until it has recovered what its disk has of them.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub tails: Map<TopicId, Tail>,
+}
+
+/// What a broker's disk has of a topic that went on without it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Tail {
+    /// From this offset on it may have acknowledged messages that the heir lacks; `None` where each waited for the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unshipped_from: Option<Offset>,
 }
 
 /// Where a broker is.

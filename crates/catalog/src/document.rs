@@ -7,7 +7,7 @@
 //! nothing of `foobar`, `foo-dlq` or `foo-part-0`.
 
 use super::{Catalog, Promise, Storage, Subject, Subscription, Topic, TopicSchema};
-use crate::settings::LIMITS;
+use crate::limits::LIMITS;
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;

@@ -6,33 +6,10 @@
 //!
 //! Law: a failover that was called off or given to another heir never completes, because each has a number of its own.
 
-use crate::{Broker, Catalog, Topic, is_audit_topic};
-use danube_core::ids::{NodeId, Offset, TopicId};
+use crate::{Broker, Catalog, Failover, Tail, Topic, is_audit_topic};
+use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// A failover that is under way.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Failover {
-    /// The broker that takes the topic.
-    pub heir: NodeId,
-    /// Tells it from every other failover of this topic from this owner.
-    pub attempt: u64,
-    /// Whether a person has accepted that the topic goes on without what only its owner's disk has.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accepts_loss: bool,
-}
-
-/// What a broker's disk has of a topic that went on without it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Tail {
-    /// From this offset on it may have acknowledged messages that the heir lacks; `None` where each waited for the store.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unshipped_from: Option<Offset>,
-}
 
 /// Partitions of a topic and their dead letters, which stay together.
 pub(crate) type Company<'a> = Vec<(&'a TopicName, &'a Topic)>;

@@ -20,15 +20,19 @@ pub mod settings;
 pub mod time_limits;
 
 mod applied;
+mod authorization;
 mod broker;
-mod ceilings;
 mod diagnosis;
 mod document;
 mod failover;
 mod index;
+mod level;
+mod limits;
 mod load_manager;
 mod namespace;
+mod object_fields;
 mod overrides;
+mod retained_limits;
 mod schedule;
 mod snapshot;
 mod storage;
@@ -47,9 +51,8 @@ pub use applied::{
     AppliedRecord, Fields, OBJECT_KINDS, OBJECTS_MAX, OWNER_LEN_MAX, OWNERS_MAX, ObjectKey,
     Objects, TRAIL_LEN_MAX, TrailLine,
 };
-pub use broker::{BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState};
+pub use broker::{BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState, Tail};
 pub use diagnosis::{Diagnosis, Finding, Presence};
-pub use failover::{Failover, Tail};
 pub use load_manager::{LoadManager, PROFILES, Rules, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};
@@ -62,25 +65,25 @@ pub use subject::{
 pub use template::{TEMPLATES_MAX, Template};
 pub use tombstones::{TOMBSTONES_MAX, Tombstone, Tombstones};
 pub use topic::{
-    Branch, CONSUMERS_MAX, Consumer, POLICIES_AHEAD_MAX, SchemaConfig, Subscription, Topic,
-    TopicSchema, TopicSchemaRecord,
+    Branch, CONSUMERS_MAX, Consumer, Failover, POLICIES_AHEAD_MAX, SchemaConfig, Subscription,
+    Topic, TopicSchema, TopicSchemaRecord,
 };
 pub use wal::Wal;
 pub use write_buffer::{OnWaitTimeout, WriteBuffer};
 
-use crate::change::{Command, LEVEL, Outcome, TopicRef};
 use applied::Applied;
-use ceilings::RetainedLimits;
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Incarnation, NodeId, SchemaId, TopicId, WallMs};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;
+use retained_limits::RetainedLimits;
 use security::Security;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use subject_uses::SubjectUses;
+use topic::TopicRef;
 use touched::Touched;
 
 /// A persistent map: a clone shares everything until one of the two changes.
@@ -189,27 +192,6 @@ impl Default for Catalog {
 }
 
 impl Catalog {
-    /// Takes one command.
-    ///
-    /// # Errors
-    /// The refusal of the change, as its own documentation lists them, or
-    /// [`FaultKind::Unsupported`] for a command of a level above [`LEVEL`]. The catalog is then
-    /// what it was before.
-    pub fn apply(&mut self, command: &Command) -> Result<Outcome, Fault> {
-        if command.level > LEVEL {
-            return Err(too_new("command", command.level));
-        }
-        let mut next = self.clone();
-        let outcome = command.change.apply(&mut next, command.stamp)?;
-        if let (Some(by), Some(object)) = (&command.by, command.change.object()) {
-            let change = command.change.tag();
-            next.remember(TrailLine { at: command.stamp.at, by: by.clone(), change, object });
-        }
-        next.level = next.level.max(command.level);
-        *self = next;
-        Ok(outcome)
-    }
-
     /// The format level that a broker must know to read this.
     pub fn level(&self) -> u32 {
         self.level
@@ -218,24 +200,6 @@ impl Catalog {
     /// Returns whether commands of format `level` may be proposed.
     pub fn accepts_level(&self, level: u32) -> bool {
         self.brokers.is_empty() || level <= self.level
-    }
-
-    /// Whether `command` may be proposed. A broker stops at a command that it cannot read, so a cluster stays at its level
-    /// until somebody [raises it](change::FinalizeUpgrade); until then each broker can go back to the version before.
-    ///
-    /// # Errors
-    /// `Precondition`, with what to do.
-    pub fn check_level(&self, command: &Command) -> Result<(), Fault> {
-        if self.accepts_level(command.level) {
-            return Ok(());
-        }
-        Err(Fault::precondition(format!(
-            "`{}` needs format level {}, and the cluster is at level {}; once all brokers run this version, raise it: \
-             danube ctl cluster finalize-upgrade",
-            command.change.tag(),
-            command.level,
-            self.level
-        )))
     }
 
     /// The topic, or topic partition, called `name`.
@@ -591,15 +555,4 @@ impl Catalog {
         self.incarnation = Incarnation(next);
         Ok(self.incarnation)
     }
-}
-
-/// The refusal of something that a later version wrote.
-pub(crate) fn too_new(what: &str, level: u32) -> Fault {
-    Fault::new(
-        FaultKind::Unsupported,
-        format!(
-            "catalog {what} needs level {level}, this version of danube knows level {LEVEL}; \
-             start a version that knows level {level}"
-        ),
-    )
 }

@@ -2,9 +2,10 @@
 //!
 //! Which limit holds for a topic is decided in [`crate::settings`], who enforces it is the broker.
 
-use crate::settings::authority::ScopedLimit;
-use crate::settings::{Limit, Limits, ScopedLimits};
+use crate::Catalog;
+use crate::limits::{LIMITS, Limit, Limits, ScopedLimit, ScopedLimits};
 use danube_core::ids::WallMs;
+use danube_core::name::NamespaceName;
 use serde::{Deserialize, Serialize};
 
 /// Where topics live.
@@ -43,9 +44,15 @@ impl Namespace {
     }
 }
 
+impl Catalog {
+    pub(crate) fn namespace_limit(&self, name: &NamespaceName, limit: Limit) -> ScopedLimit {
+        self.namespace(name).map(|found| found.scoped_limit(limit)).unwrap_or_default()
+    }
+}
+
 /// What every snapshot of a level below 4 has in place of limits: then nobody could set any.
 pub(super) fn limits_before_level_4() -> Limits {
-    let mut limits: Limits = crate::settings::LIMITS.map(|limit| (limit, 0)).into_iter().collect();
+    let mut limits: Limits = LIMITS.map(|limit| (limit, 0)).into_iter().collect();
     limits.set(Limit::MaxMessageSize, Some(10 << 20));
     limits
 }

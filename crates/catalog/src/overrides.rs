@@ -2,10 +2,9 @@
 //!
 //! Law: what is not set here is left to the intent, the namespace and the broker, in that order.
 
+use crate::limits::{Authority, LIMITS, Limit, Limits, ScopedLimit, ScopedLimits};
 use crate::schedule::{SCHEDULES_MAX, Schedule};
 use crate::security::Creator;
-use crate::settings::authority::ScopedLimit;
-use crate::settings::{Authority, LIMITS, Limit, Limits, ScopedLimits};
 use danube_core::fault::Fault;
 use danube_core::intent::{Persistence, WalSyncMode};
 use danube_core::name::TopicName;

@@ -7,17 +7,17 @@
 //! error that says why, never a catalog that is half of one.
 
 use super::applied::Applied;
-use super::ceilings::RetainedLimits;
 use super::namespace::limits_before_level_4;
+use super::retained_limits::RetainedLimits;
 use super::subject_uses::SubjectUses;
 use super::touched::Touched;
 use super::{
     Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Topic, Wal,
-    WriteBuffer, too_new,
+    WriteBuffer,
 };
-use crate::change::LEVEL;
+use crate::level::{LEVEL, too_new};
+use crate::limits::Limits;
 use crate::security::Security;
-use crate::settings::Limits;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use danube_core::fault::Fault;

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::change::{
-    AttachConsumer, Change, ConfigureTopicSchema, CreateTopic, DeleteSchema, DeleteTopic,
-    RegisterSchema, SetCompatibility, SetFailurePolicy, SetTemplate,
+    AttachConsumer, Change, Command, ConfigureTopicSchema, CreateTopic, DeleteSchema, DeleteTopic,
+    Outcome, RegisterSchema, SetCompatibility, SetFailurePolicy, SetTemplate,
 };
 use danube_core::ids::Offset;
 use danube_core::intent::{Delivery, Intent, WalSyncMode};

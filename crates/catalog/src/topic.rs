@@ -7,7 +7,7 @@
 //! client can make grow has a bound here.
 
 use super::subject::keep_latest;
-use super::{Catalog, Failover, Map, Tombstones, TopicOverrides};
+use super::{Catalog, Map, Tombstones, TopicOverrides};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
 use danube_core::intent::{Delivery, Persistence, StreamSettings, WalSyncMode};
@@ -21,6 +21,15 @@ use serde::{Deserialize, Serialize};
 pub const CONSUMERS_MAX: usize = 256;
 /// Failure policies of one topic that were set for subscriptions that do not exist yet.
 pub const POLICIES_AHEAD_MAX: usize = 256;
+
+/// A topic or topic partition by name and number.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TopicRef {
+    /// Its name.
+    pub name: TopicName,
+    /// Its number.
+    pub id: TopicId,
+}
 
 /// A topic or topic partition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -85,6 +94,19 @@ fn no_offset() -> Offset {
 
 fn is_no_offset(offset: &Offset) -> bool {
     *offset == no_offset()
+}
+
+/// A failover that is under way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Failover {
+    /// The broker that takes the topic.
+    pub heir: NodeId,
+    /// Tells it from every other failover of this topic from this owner.
+    pub attempt: u64,
+    /// Whether a person has accepted that the topic goes on without what only its owner's disk has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_loss: bool,
 }
 
 impl Topic {

@@ -3,7 +3,7 @@
 //! Law: a step is taken whole or not at all, and only while its object is as the plan found it.
 
 use super::{Change, Outcome, Stamp};
-use crate::manifest::revision;
+use crate::object_fields::revision;
 use crate::{AppliedRecord, Catalog, Fields, ObjectKey};
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};

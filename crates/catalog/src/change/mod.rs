@@ -112,20 +112,20 @@ pub use start_incarnation::StartIncarnation;
 pub use take_over::{CopiedTopic, TakeOver};
 pub use use_tasks::{TASKS_LEVEL, UseTasks};
 
+pub use crate::level::LEVEL;
+pub use crate::topic::TopicRef;
+
+use crate::level::too_new;
+use crate::limits::Authority;
 use crate::security::Creator;
-use crate::settings::Authority;
-use crate::{AUDIT_TOPIC, Catalog, ObjectKey, Promise, too_new};
+use crate::{AUDIT_TOPIC, Catalog, ObjectKey, Promise, TrailLine};
 use danube_core::fault::Fault;
-use danube_core::ids::{
-    Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, TopicId, WallMs,
-};
+use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::intent::Persistence;
 use danube_core::name::{SubscriptionName, TopicName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The highest format level that this version can apply.
-pub const LEVEL: u32 = 16;
 /// The format level that records who set a limit and who created a schedule.
 pub const ATTRIBUTION_LEVEL: u32 = 16;
 
@@ -556,7 +556,7 @@ impl Change {
     pub(crate) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let first_new_topic = catalog.next_topic();
         let outcome = self.dispatch(catalog, stamp)?;
-        catalog.limit_new_topics(first_new_topic, stamp);
+        catalog.limit_new_topics(first_new_topic, stamp.authority);
         Ok(outcome)
     }
 
@@ -682,13 +682,45 @@ change_from!(
     RemoveBroker
 );
 
-/// A topic or topic partition by name and number.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct TopicRef {
-    /// Its name.
-    pub name: TopicName,
-    /// Its number.
-    pub id: TopicId,
+impl Catalog {
+    /// Takes one command.
+    ///
+    /// # Errors
+    /// The refusal of the change, as its own documentation lists them, or
+    /// [`Unsupported`](crate::FaultKind::Unsupported) for a command of a level above [`LEVEL`]. The catalog is then
+    /// what it was before.
+    pub fn apply(&mut self, command: &Command) -> Result<Outcome, Fault> {
+        if command.level > LEVEL {
+            return Err(too_new("command", command.level));
+        }
+        let mut next = self.clone();
+        let outcome = command.change.apply(&mut next, command.stamp)?;
+        if let (Some(by), Some(object)) = (&command.by, command.change.object()) {
+            let change = command.change.tag();
+            next.remember(TrailLine { at: command.stamp.at, by: by.clone(), change, object });
+        }
+        next.level = next.level.max(command.level);
+        *self = next;
+        Ok(outcome)
+    }
+
+    /// Whether `command` may be proposed. A broker stops at a command that it cannot read, so a cluster stays at its level
+    /// until somebody [raises it](FinalizeUpgrade); until then each broker can go back to the version before.
+    ///
+    /// # Errors
+    /// `Precondition`, with what to do.
+    pub fn check_level(&self, command: &Command) -> Result<(), Fault> {
+        if self.accepts_level(command.level) {
+            return Ok(());
+        }
+        Err(Fault::precondition(format!(
+            "`{}` needs format level {}, and the cluster is at level {}; once all brokers run this version, raise it: \
+             danube ctl cluster finalize-upgrade",
+            command.change.tag(),
+            command.level,
+            self.level
+        )))
+    }
 }
 
 /// What a change that was taken has done.

@@ -1,7 +1,7 @@
 //! What has moved away from what manifests declared, and who moved it.
 
-use super::live::{dead_letter_topics, fields};
 use super::plan::FieldChange;
+use crate::object_fields::{dead_letter_topics, fields};
 use crate::{AppliedRecord, Catalog, ObjectKey, TrailLine};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;

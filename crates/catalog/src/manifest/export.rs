@@ -2,7 +2,7 @@
 //!
 //! Law: applied where it was taken from, it changes nothing.
 
-use super::live::{dead_letter_topics, fields, first, policy_fields};
+use crate::object_fields::{dead_letter_topics, fields, first, policy_fields};
 use crate::security::Scope;
 use crate::{Catalog, Fields, ObjectKey, SYSTEM_NAMESPACE};
 use danube_core::name::{NamespaceName, TopicName};

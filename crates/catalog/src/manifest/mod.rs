@@ -13,19 +13,18 @@ mod declare;
 mod drift;
 mod export;
 mod json_schema;
-mod live;
 mod node;
 mod plan;
 mod read;
 #[cfg(test)]
 mod tests;
 
+pub use crate::object_fields::{fields, revision};
 pub use danube_core::quantity::{duration_ms, lifetime_s, size};
 pub use declare::{Declared, MANIFEST_LEN_MAX, Manifest, PROBLEMS_MAX, SchemaSource};
 pub use drift::{Drift, Drifted, drift};
 pub use export::export;
 pub use json_schema::json_schema;
-pub use live::{fields, revision};
 pub use node::{Mark, Node, NodeValue};
 pub use plan::{Action, FieldChange, Item, Options, Plan, SchemaFacts, candidates, plan};
 pub use read::{read, read_settings};

@@ -14,9 +14,9 @@ mod template;
 mod topic;
 
 use self::planner::Planner;
-use super::live::fields;
 use super::{Manifest, Mark, SchemaSource};
 use crate::change::ApplyStep;
+use crate::object_fields::fields;
 use crate::{Catalog, OBJECT_KINDS, ObjectKey};
 use danube_core::fault::Fault;
 use danube_core::name::{PrincipalName, TopicName};

@@ -7,16 +7,13 @@
 //! Law: what no binding allows is denied, and no change takes away the last administrator.
 
 mod binding;
-mod changes;
 mod creator;
 mod permissions;
 mod role;
 #[cfg(test)]
 mod tests;
-mod visibility;
 
 pub use binding::{Binding, BindingKey, Place, Principal, PrincipalKind, Scope, Target};
-pub use changes::Requirement;
 pub use creator::Creator;
 pub use permissions::Permissions;
 pub use role::{BUILT_IN_ROLES, Role};
@@ -37,6 +34,15 @@ pub const BINDINGS_MAX: usize = 10_000;
 pub const BINDING_ROLES_MAX: usize = 32;
 /// Subjects whose tokens are refused.
 pub const REVOKED_MAX: usize = 10_000;
+
+/// One requirement of a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Requirement {
+    /// A permission in a place.
+    Permission(Permission, Place),
+    /// [Access](Catalog::may_use_subject) to a schema subject.
+    Subject(String),
+}
 
 /// What somebody wants to do. Who may do something with a topic may do it with its dead letters, but for
 /// making some up.
@@ -154,6 +160,10 @@ impl Security {
 }
 
 impl Catalog {
+    pub(crate) fn scopes(&self, who: &Principal) -> impl Iterator<Item = &Scope> {
+        self.security.grants.entries(who).map(|(key, _)| &key.scope)
+    }
+
     /// Whether a binding allows `who` to do what needs `permission` on `target`.
     pub fn allows(&self, who: &Principal, permission: Permission, target: Target<'_>) -> bool {
         // Subjects belong to no namespace, and a client needs those of the messages that it reads.

@@ -8,20 +8,17 @@
 //! Law: a setting is resolved from the catalog and the broker's defaults alone, the same way for
 //! whoever asks.
 
-pub(crate) mod authority;
 mod explain;
-mod limits;
 #[cfg(test)]
 mod tests;
 mod unheard;
 
-pub use authority::{Authority, ScopedLimits};
+pub use crate::limits::{Authority, LIMITS, Limit, Limits, ScopedLimits};
 pub use explain::{Explained, Explanation, explain};
-pub use limits::{LIMITS, Limit, Limits};
 pub use unheard::Unheard;
 
+use crate::limits::{ScopedLimit, exceeds};
 use crate::{Catalog, Topic, is_audit_topic};
-use authority::ScopedLimit;
 use danube_core::intent::{Delivery, Persistence, WalSyncMode};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::retention::Retention;
@@ -104,7 +101,7 @@ impl Catalog {
         broker: &BrokerDefaults,
     ) -> Setting<u32> {
         let policy = self.namespace_limit(namespace, limit);
-        authority::resolve(limit, broker, policy, ScopedLimit::default())
+        resolve_limit(limit, broker, policy, ScopedLimit::default())
     }
 }
 
@@ -161,7 +158,7 @@ impl TopicSettings {
             Limit::MaxPublishRate if is_audit_log => Setting::new(0, BrokerDefault),
             _ => {
                 let policy = namespace.map(|found| found.scoped_limit(limit)).unwrap_or_default();
-                authority::resolve(limit, broker, policy, own.scoped_limit(limit))
+                resolve_limit(limit, broker, policy, own.scoped_limit(limit))
             }
         };
         TopicSettings {
@@ -208,4 +205,26 @@ impl TopicSettings {
             past_unfinished: false,
         }
     }
+}
+
+/// Resolves a limit from the broker's default, the namespace's policy and the topic's override.
+///
+/// Within one authority the topic wins over the namespace. The value of a narrower authority counts
+/// only while it does not exceed that of a wider one, whichever was set first.
+pub(crate) fn resolve_limit(
+    limit: Limit,
+    broker: &BrokerDefaults,
+    namespace: ScopedLimit,
+    topic: ScopedLimit,
+) -> Setting<u32> {
+    let setting = |value: u32, origin| Setting::new(broker.capped(limit, value), origin);
+    let of_topic = |value: Option<u32>| value.map(|value| setting(value, Origin::Override));
+    let policy = |value: Option<u32>| value.map(|value| setting(value, Origin::NamespacePolicy));
+    let default = setting(broker.limits.get(limit).unwrap_or(0), Origin::BrokerDefault);
+    let by_cluster = of_topic(topic.cluster).or(policy(namespace.cluster)).unwrap_or(default);
+    let own_policy = policy(namespace.namespace).filter(|_| topic.cluster.is_none());
+    let narrower = [of_topic(topic.namespace).or(own_policy), of_topic(topic.topic)];
+    narrower.into_iter().flatten().fold(by_cluster, |ceiling, own| {
+        if exceeds(own.value, ceiling.value) { ceiling } else { own }
+    })
 }

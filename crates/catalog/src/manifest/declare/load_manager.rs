@@ -5,7 +5,7 @@
 use super::parser::{Keys, Parser};
 use super::word;
 use super::words::{boolean, number, one_of};
-use crate::manifest::live;
+use crate::object_fields;
 use crate::{LoadManager, ObjectKey, PROFILES, STRATEGIES};
 
 pub(super) const KEY: &str = "load_manager";
@@ -38,7 +38,8 @@ impl<'a> Parser<'a> {
         if let Err(fault) = set.check() {
             return self.wrong(&node.at, KEY, fault.message);
         }
-        let declared = self.declare(ObjectKey::LoadManager, &node.at, live::load_manager(&set));
+        let declared =
+            self.declare(ObjectKey::LoadManager, &node.at, object_fields::load_manager(&set));
         declared.load_manager = Some(Box::new(set));
     }
 

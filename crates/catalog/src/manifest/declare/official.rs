@@ -5,7 +5,7 @@
 use super::parser::{Keys, Parser};
 use super::words::boolean;
 use crate::change::ConfigureStorage;
-use crate::manifest::live;
+use crate::object_fields;
 use crate::{ObjectKey, Storage, StorageMode};
 use danube_core::intent::{Delivery, Persistence};
 use danube_core::schema::SubjectName;
@@ -70,7 +70,8 @@ impl<'a> Parser<'a> {
             let force = self.take(&own, "force", boolean).unwrap_or(false);
             let (Some(root), Some(backend)) = (root, backend) else { continue };
             let storage = Storage { mode, backend, root, options };
-            let declared = self.declare(ObjectKey::Storage, &node.at, live::storage(&storage));
+            let declared =
+                self.declare(ObjectKey::Storage, &node.at, object_fields::storage(&storage));
             declared.storage = Some(ConfigureStorage { storage: Some(storage), force });
         }
     }

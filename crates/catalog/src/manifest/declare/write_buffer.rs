@@ -5,7 +5,7 @@
 use super::parser::{Keys, Parser};
 use super::word;
 use super::words::{boolean, number, one_of};
-use crate::manifest::live;
+use crate::object_fields;
 use crate::{ObjectKey, OnWaitTimeout, WriteBuffer};
 use danube_core::fault::Fault;
 
@@ -30,7 +30,7 @@ impl<'a> Parser<'a> {
             Ok(buffer) => buffer,
             Err(fault) => return self.wrong(&node.at, KEY, fault.message),
         };
-        let fields = live::write_buffer(buffer.as_ref());
+        let fields = object_fields::write_buffer(buffer.as_ref());
         self.declare(ObjectKey::WriteBuffer, &node.at, fields).write_buffer = buffer.map(Box::new);
     }
 

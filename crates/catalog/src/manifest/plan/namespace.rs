@@ -3,7 +3,7 @@
 use super::planner::{Difference, Work};
 use super::topic::as_u32;
 use crate::change::{CreateNamespace, SetNamespacePolicies};
-use crate::manifest::live;
+use crate::object_fields;
 use crate::settings::{Limit, Limits};
 use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
@@ -13,7 +13,7 @@ pub(super) fn limits(difference: &Difference<'_>) -> (Limits, Vec<Limit>) {
     let mut set = Limits::default();
     let mut clear = Vec::new();
     for change in &difference.changes {
-        let name = change.field.strip_prefix(&live::policy(""));
+        let name = change.field.strip_prefix(&object_fields::policy(""));
         let Some(limit) = name.and_then(|name| Limit::parse(name).ok()) else { continue };
         match change.new.as_ref().and_then(as_u32) {
             Some(value) => set.set(limit, Some(value)),

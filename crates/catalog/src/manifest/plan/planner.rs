@@ -12,7 +12,7 @@ use crate::change::{
     RemoveBroker, RevokeSubject, Stamp,
 };
 use crate::manifest::Declared;
-use crate::manifest::live::{fields, first, policy_fields, revision};
+use crate::object_fields::{fields, first, policy_fields, revision};
 use crate::security::BUILT_IN_ROLES;
 use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, LoadManager, ObjectKey, is_audit_topic};
 use danube_core::fault::Fault;

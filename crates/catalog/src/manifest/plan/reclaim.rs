@@ -3,7 +3,7 @@
 use super::FieldChange;
 use super::planner::Difference;
 use super::topic::as_u32;
-use crate::manifest::live::policy;
+use crate::object_fields::policy;
 use crate::settings::{LIMITS, Limit};
 use crate::{Catalog, ObjectKey};
 use danube_core::name::PrincipalName;

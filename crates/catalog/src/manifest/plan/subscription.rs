@@ -5,7 +5,7 @@ use super::planner::{Difference, Work};
 use super::topic::as_u32;
 use crate::Catalog;
 use crate::change::{Change, CreateSubscription, SetDispatchConfig, SetFailurePolicy, Stamp};
-use crate::manifest::live;
+use crate::object_fields;
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::intent::PoisonPolicy;
@@ -68,8 +68,9 @@ pub(super) fn inherit(
     after: &Catalog,
     topic: &TopicName,
 ) -> Vec<(SubscriptionName, FailurePolicy)> {
-    let own = |catalog| live::first(catalog, topic)?.own_policy(topic);
-    let (Some(old), Some(new), Some(found)) = (own(before), own(after), live::first(after, topic))
+    let own = |catalog| object_fields::first(catalog, topic)?.own_policy(topic);
+    let (Some(old), Some(new), Some(found)) =
+        (own(before), own(after), object_fields::first(after, topic))
     else {
         return Vec::new();
     };
@@ -103,7 +104,7 @@ pub(super) fn with(
     subscription: &SubscriptionName,
     changes: &[FieldChange],
 ) -> Option<Change> {
-    let mut fields = document(live::first(catalog, topic)?.failure_policy(subscription)?);
+    let mut fields = document(object_fields::first(catalog, topic)?.failure_policy(subscription)?);
     for change in changes {
         let field = change.field.strip_prefix("failure_policy.")?;
         fields.insert(field.to_owned(), change.new.clone()?);
@@ -131,7 +132,7 @@ fn policy(
              can have no failure policy"
         ))
     };
-    let first = live::first(&after, topic).ok_or_else(|| {
+    let first = object_fields::first(&after, topic).ok_or_else(|| {
         Fault::not_found(format!("topic `{topic}` does not exist; declare it too"))
     })?;
     let own = first.own_policy(topic).ok_or_else(unreliable)?;

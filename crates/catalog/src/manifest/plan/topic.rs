@@ -4,7 +4,7 @@ use super::Options;
 use super::namespace::limits;
 use super::planner::{Difference, Work};
 use crate::change::{AddPartitions, ConfigureTopic, ConfigureTopicSchema, CreateTopic, SetIntent};
-use crate::manifest::live::policy;
+use crate::object_fields::policy;
 use crate::settings::{LIMITS, Limit};
 use crate::{Catalog, Fields, TopicOverrides};
 use danube_core::fault::Fault;

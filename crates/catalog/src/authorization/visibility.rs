@@ -1,6 +1,6 @@
 //! Which namespaces and schema subjects a principal may learn of.
 
-use super::{Principal, Scope, Target};
+use crate::security::{Principal, Scope, Target};
 use crate::{Catalog, Topic};
 use danube_core::name::{NamespaceName, TopicName};
 
@@ -55,10 +55,6 @@ impl Catalog {
                 Some(namespace) => self.topics_in(namespace).any(had_it),
                 None => self.topics().any(had_it),
             }
-    }
-
-    fn scopes(&self, who: &Principal) -> impl Iterator<Item = &Scope> {
-        self.security.grants.entries(who).map(|(key, _)| &key.scope)
     }
 }
 

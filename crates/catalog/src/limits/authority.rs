@@ -1,7 +1,7 @@
 //! Who set a limit. A limit that was set with rights of a wider scope is a ceiling for
 //! administrators of a narrower one: they may tighten it, but not raise or remove it.
 
-use super::{BrokerDefaults, Limit, Limits, Origin, Setting};
+use super::{Limit, Limits};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -99,26 +99,4 @@ impl ScopedLimits {
 /// Returns whether `value` allows more than `ceiling`. For both, 0 is no limit.
 pub(crate) fn exceeds(value: u32, ceiling: u32) -> bool {
     ceiling != 0 && (value == 0 || value > ceiling)
-}
-
-/// Resolves a limit from the broker's default, the namespace's policy and the topic's override.
-///
-/// Within one authority the topic wins over the namespace. The value of a narrower authority counts
-/// only while it does not exceed that of a wider one, whichever was set first.
-pub(crate) fn resolve(
-    limit: Limit,
-    broker: &BrokerDefaults,
-    namespace: ScopedLimit,
-    topic: ScopedLimit,
-) -> Setting<u32> {
-    let setting = |value: u32, origin| Setting::new(broker.capped(limit, value), origin);
-    let of_topic = |value: Option<u32>| value.map(|value| setting(value, Origin::Override));
-    let policy = |value: Option<u32>| value.map(|value| setting(value, Origin::NamespacePolicy));
-    let default = setting(broker.limits.get(limit).unwrap_or(0), Origin::BrokerDefault);
-    let by_cluster = of_topic(topic.cluster).or(policy(namespace.cluster)).unwrap_or(default);
-    let own_policy = policy(namespace.namespace).filter(|_| topic.cluster.is_none());
-    let narrower = [of_topic(topic.namespace).or(own_policy), of_topic(topic.topic)];
-    narrower.into_iter().flatten().fold(by_cluster, |ceiling, own| {
-        if exceeds(own.value, ceiling.value) { ceiling } else { own }
-    })
 }

@@ -4,6 +4,11 @@
 //! them is the broker. Law: 0 means no limit, and a limit that a set does not name is left to the
 //! layer below.
 
+mod authority;
+
+pub use authority::{Authority, ScopedLimits};
+pub(crate) use authority::{ScopedLimit, exceeds};
+
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -53,7 +53,7 @@ pub fn fields(catalog: &Catalog, key: &ObjectKey) -> Option<Fields> {
 }
 
 /// All that holds for the load manager, which is always there.
-pub(super) fn load_manager(set: &LoadManager) -> Fields {
+pub(crate) fn load_manager(set: &LoadManager) -> Fields {
     json!(set.rules()).as_object().cloned().into_iter().flatten().collect()
 }
 
@@ -61,7 +61,7 @@ pub(super) fn load_manager(set: &LoadManager) -> Fields {
 ///
 /// Invariant: these values are stored, and [`revision`] of them decides how a stored change
 /// replays. The credentials of an endpoint URL are therefore redacted where fields are shown.
-pub(super) fn storage(storage: &Storage) -> Fields {
+pub(crate) fn storage(storage: &Storage) -> Fields {
     let options = storage.options.iter().map(|(name, value)| {
         let text = match Storage::is_secret_option(name) && value != REDACTED {
             true => redacted(value),
@@ -78,7 +78,7 @@ pub(super) fn storage(storage: &Storage) -> Fields {
 }
 
 /// Whether there is a write buffer, and which.
-pub(super) fn write_buffer(buffer: Option<&WriteBuffer>) -> Fields {
+pub(crate) fn write_buffer(buffer: Option<&WriteBuffer>) -> Fields {
     let shown = buffer.map(WriteBuffer::shown);
     let mut fields: Fields = json!(shown).as_object().cloned().into_iter().flatten().collect();
     fields.insert("enabled".to_owned(), json!(buffer.is_some()));
@@ -101,12 +101,12 @@ pub fn revision(catalog: &Catalog, key: &ObjectKey) -> Option<u64> {
 }
 
 /// The name of a limit's field.
-pub(super) fn policy(limit: &str) -> String {
+pub(crate) fn policy(limit: &str) -> String {
     format!("policies.{limit}")
 }
 
 /// How many partitions a topic has; 0 for a plain one.
-pub(super) fn partitions(catalog: &Catalog, name: &TopicName) -> Option<u32> {
+pub(crate) fn partitions(catalog: &Catalog, name: &TopicName) -> Option<u32> {
     if let Some(count) = catalog.partition_count(name) {
         return Some(count);
     }
@@ -119,12 +119,12 @@ pub(super) fn partitions(catalog: &Catalog, name: &TopicName) -> Option<u32> {
 }
 
 /// The topic, or the first partition of it.
-pub(super) fn first<'a>(catalog: &'a Catalog, name: &TopicName) -> Option<&'a Topic> {
+pub(crate) fn first<'a>(catalog: &'a Catalog, name: &TopicName) -> Option<&'a Topic> {
     catalog.topic(catalog.partitions(name).first()?)
 }
 
 /// The topics that dead letters go to by themselves, so that nobody need declare them.
-pub(super) fn dead_letter_topics(catalog: &Catalog) -> BTreeSet<TopicName> {
+pub(crate) fn dead_letter_topics(catalog: &Catalog) -> BTreeSet<TopicName> {
     let topics = catalog.topics();
     topics.filter_map(|(name, topic)| topic.dead_letter_topic(&name.base())).collect()
 }
@@ -224,7 +224,7 @@ fn of_subscription(
 }
 
 /// A failure policy as fields.
-pub(super) fn policy_fields(policy: &danube_core::policy::FailurePolicy) -> Fields {
+pub(crate) fn policy_fields(policy: &danube_core::policy::FailurePolicy) -> Fields {
     let document = serde_json::to_value(policy).expect("plain data");
     let document = document.as_object().cloned().unwrap_or_default();
     let named = |(key, value)| (format!("failure_policy.{key}"), value);

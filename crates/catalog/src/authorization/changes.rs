@@ -3,21 +3,12 @@
 //! The requirements follow from the change, so they are the same for a command, a manifest and
 //! any other route to it.
 
-use super::{Place, Principal, Target};
-use crate::access::Permission::{self, ManageNamespace, ManageTopic, Produce, ReadPayload};
+use crate::access::Permission::{ManageNamespace, ManageTopic, Produce, ReadPayload};
 use crate::change::Change;
-use crate::settings::Authority;
+use crate::limits::Authority;
+use crate::security::{Place, Principal, Requirement, Target};
 use crate::{Catalog, Topic};
 use danube_core::name::TopicName;
-
-/// One requirement of a change.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Requirement {
-    /// A permission in a place.
-    Permission(Permission, Place),
-    /// [Access](Catalog::may_use_subject) to a schema subject.
-    Subject(String),
-}
 
 impl Catalog {
     /// Returns what the requester of `change` needs besides the permission of the call.
