@@ -204,66 +204,83 @@ pub(crate) struct Counters {
     pub flushes: FlushCounters,
 }
 
-/// The common part.
+/// State that the handles and threads of one [`Store`](crate::Store) share, grouped by the thread that writes it.
 pub(crate) struct Shared {
+    // Set when the log is opened and never changed.
     pub options: StoreOptions,
-    /// Holds instead of the options of the same names.
-    pub tuned: Tuned,
     pub disk: Arc<dyn Disk>,
-    pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
-    pub commands: Queue<Command>,
-    pub reads: Queue<Read>,
-    /// Journal files, each with its first log sequence number.
-    pub files: Mutex<BTreeMap<u64, u64>>,
-    /// Journal files below this sequence are durable and never written again.
-    pub full_below: AtomicU64,
-    /// Journal files from this sequence on stay as they are, as somebody still ships them; `u64::MAX` if nobody does.
-    pub shipped_below: AtomicU64,
-    /// How often somebody began to cut for the store, and for the write buffer; who did last counts.
-    pub cutters: [AtomicU64; 2],
-    /// Everything below this log sequence number is in the journal's files and stays what it is, durable or not.
-    pub settled: AtomicU64,
-    /// Answers that wait until what they are about is safe elsewhere.
-    pub waits: Waits,
-    /// Sealed files that somebody reads whatever becomes of them, once for each reader: they may go, and are not written
-    /// again.
-    pub lent: Mutex<Vec<u64>>,
-    /// Whether the last large append found no room.
-    pub disk_full: AtomicBool,
-    /// Whether a journal file may be made durable while the next one is written: for that it has to
-    /// be known after a restart whether the machine has kept running.
+    /// Whether a full journal file may be synced in the background while the next one is written. This requires
+    /// that recovery can tell a process restart from a reboot.
     pub can_defer: bool,
-    /// The journal file that has no name yet; `u64::MAX` if there is none.
-    pub unnamed: AtomicU64,
-    /// How often journal files were written again in the place of others.
-    pub rewrites: AtomicU64,
-    /// From this journal file on, what was acknowledged may not be in the files as it was written,
-    /// because a sync failed; `u64::MAX` as long as none has.
-    pub unsafe_from: AtomicU64,
-    /// Whether anything that was acknowledged may be lost to a power cut.
-    pub unsynced: AtomicBool,
-    /// Whether any publish has waited for a sync, so that journal files full of zeros are of use.
-    pub waits_for_syncs: AtomicBool,
-    /// Files that wait to be journal files: they have the length of one, and what is in them is of no
-    /// matter.
-    pub spares: Mutex<Vec<PathBuf>>,
-    /// Bytes of the file in reserve; 0 while there is none.
-    pub reserve: AtomicU64,
-    /// Files that nothing needs and no checkpoint will name again.
-    pub obsolete: Mutex<Vec<PathBuf>>,
-    /// Whether topics were deleted since the last checkpoint.
-    pub has_deleted: AtomicBool,
-    /// A power loss may have taken topics of which nothing is left.
+    /// Whether recovery found that a power loss may have erased whole topics from the end of the journal.
     pub tail_lost: bool,
-    /// Where frames are missing of topics that are not all known.
+    /// Damage found by recovery in which the lost frames may belong to any topic.
     pub unknown: Option<Damage>,
-    /// Where progress may be missing of topics that are not stopped.
+    /// Damage found by recovery that may have lost subscription progress of topics that remain usable.
     pub lost_progress: Option<Damage>,
-    /// Rings when there is background work.
+
+    // Written by callers, through `Store` and `TopicLog` handles.
+    /// Settings that can change at run time. They override the fields of the same name in `options`.
+    pub tuned: Tuned,
+    pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
+    /// Sealed segments that are being copied elsewhere, listed once per reader. They may be deleted, but
+    /// their files must not be recycled.
+    pub lent: Mutex<Vec<u64>>,
+    /// Whether topics were deleted since the last checkpoint. The maintenance thread clears it.
+    pub has_deleted: AtomicBool,
+
+    // Written by the writer thread.
+    /// Maps the sequence number of each journal file to its first log sequence number. The maintenance thread
+    /// removes a file once it is sealed.
+    pub files: Mutex<BTreeMap<u64, u64>>,
+    /// Journal files below this sequence number are durable and never written again.
+    pub full_below: AtomicU64,
+    /// All frames below this log sequence number are in the journal files and will not be rolled back. They may
+    /// not be synced yet.
+    pub settled: AtomicU64,
+    /// The journal file that is still under its temporary name, or `u64::MAX` if there is none.
+    pub unnamed: AtomicU64,
+    /// Number of times that journal files were rewritten after a failed sync.
+    pub rewrites: AtomicU64,
+    /// First journal file whose acknowledged contents cannot be trusted because a sync failed, or `u64::MAX` if
+    /// there is none.
+    pub unsafe_from: AtomicU64,
+    /// Whether a power loss could lose acknowledged writes.
+    pub unsynced: AtomicBool,
+    /// Whether any publish has waited for an fsync. Only then is it worth zero-filling journal files in advance.
+    pub waits_for_syncs: AtomicBool,
+    /// Whether the last large append failed for lack of disk space.
+    pub disk_full: AtomicBool,
+    /// Whether writes to the disk are failing.
+    pub health: Health,
+
+    // Written by the maintenance thread.
+    /// Files of journal size that can be reused as journal files; their contents are irrelevant. The writer
+    /// takes one when it prepares the next file.
+    pub spares: Mutex<Vec<PathBuf>>,
+    /// Size in bytes of the disk space reserve file; 0 while there is none.
+    pub reserve: AtomicU64,
+    /// Files to delete: nothing reads them and no future checkpoint will list them.
+    pub obsolete: Mutex<Vec<PathBuf>>,
+
+    // Written by the code that uploads the journal, through `WalReader`.
+    /// Journal files from this sequence number on are not yet uploaded and must not be sealed; `u64::MAX` if
+    /// nothing is being uploaded.
+    pub shipped_below: AtomicU64,
+    /// Number of WAL readers created for each destination (object store, write buffer). Only the newest reader
+    /// of a destination is in effect.
+    pub cutters: [AtomicU64; 2],
+    /// Acknowledgements that the writer has deferred until their frames are stored remotely.
+    pub waits: Waits,
+
+    // Queues, signals and counters that any thread may write to.
+    /// Work for the writer thread.
+    pub commands: Queue<Command>,
+    /// Work for the reader thread.
+    pub reads: Queue<Read>,
+    /// Wakes the maintenance thread.
     pub wake: Wake,
     pub counters: Counters,
-    /// Whether the disk takes what is written.
-    pub health: Health,
 }
 
 impl Shared {
