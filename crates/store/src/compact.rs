@@ -1,7 +1,7 @@
-//! The work behind the scenes: full journal files are sealed, what retention does not keep goes, what
-//! stays is compacted, a checkpoint says so, and files that it makes needless are given back.
+//! Background maintenance of the log: seals full journal files, applies retention, compacts the
+//! remaining messages, writes checkpoints and deletes files that are no longer needed.
 //!
-//! Law: a file goes only once a durable checkpoint does without it.
+//! Invariant: a file is deleted only after a checkpoint that does not list it is durable.
 
 use crate::error::TendError;
 use crate::format::header::file_number;
@@ -33,69 +33,69 @@ use kept::{Kept, finished_in};
 use pace::Pace;
 pub(crate) use pace::flush;
 
-/// Longest time between two looks at what has become old.
+/// Maximum interval between two retention checks.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Journal files that one round of the background takes at most, so that what is done is given back
-/// soon.
+/// Maximum number of journal files that one maintenance round processes. Short rounds free disk
+/// space sooner.
 const ROUND_FILES_MAX: usize = 2;
-/// Most rounds that are left out where there was no room.
+/// Maximum number of maintenance rounds to skip as backoff after running out of disk space.
 const PAUSE_MAX: u32 = 32;
 
-/// Sealed files, as recovery finds them.
+/// The sealed segment files that recovery found; the initial state of the [`Compactor`].
 #[derive(Debug, Default)]
 pub(crate) struct Sealed {
-    /// Those that are needed, each with the bytes of messages that it had when it was sealed.
+    /// Maps each segment that is in use to the message bytes it held when it was sealed.
     pub files: BTreeMap<u64, u64>,
-    /// Journal files below this are sealed.
+    /// Journal files below this sequence number are sealed.
     pub below: u64,
-    /// The highest count in the number of any compacted file.
+    /// Highest counter value used in the number of any compacted file.
     pub count: u64,
-    /// Number of the newest checkpoint, even if one copy lacks it.
+    /// Id of the newest checkpoint, even if only one of the two copies has it.
     pub checkpoint: u64,
-    /// Log sequence number from which on the journal counts.
+    /// Log sequence number from which the journal is replayed.
     pub lsn: u64,
 }
 
-/// State of the background work.
+/// Runs log maintenance (sealing, retention, compaction, checkpoints) and holds its state.
 pub(crate) struct Compactor {
     shared: Arc<Shared>,
     files: Files,
     pace: Pace,
     wall: SteadyWall,
-    /// Sealed files, each with the bytes of messages that it had then.
+    /// Maps each sealed segment to the message bytes it held when it was sealed.
     sealed: BTreeMap<u64, u64>,
-    /// Journal files below this are sealed.
+    /// Journal files below this sequence number are sealed.
     sealed_below: u64,
-    /// Sealed journal files that are to be compacted, or are too new for that.
+    /// Sealed journal files that await compaction or are still too recent to compact.
     waiting: BTreeSet<u64>,
-    /// The highest log sequence number that any journal file began with.
+    /// Highest starting log sequence number of any journal file.
     lsn: u64,
-    /// Compacted files so far, in the count that their numbers have.
+    /// Counter from which the numbers of compacted files are made.
     count: u64,
-    /// Number of the latest attempt at a checkpoint.
+    /// Id of the most recently attempted checkpoint.
     checkpoint: u64,
-    /// Whether something changed that no checkpoint has.
+    /// Whether the set of segments or topics has changed since the last checkpoint.
     dirty: bool,
-    /// Whether the last round left something for the next one.
+    /// Whether the last maintenance round left work for the next one.
     has_more: bool,
-    /// Frames that there were when topics were last looked at, and when that was.
+    /// The journal's frame count at the last retention check, and the time of that check.
     looked: (u64, Tick),
-    /// Bytes of the newest checkpoint.
+    /// Size of the newest checkpoint in bytes.
     checkpoint_bytes: u64,
-    /// Whether the last pass failed for want of room.
+    /// Whether the last maintenance pass ran out of disk space.
     no_room: bool,
-    /// Rounds in which nothing is tried because of that.
+    /// Remaining maintenance rounds to skip after running out of disk space.
     pause: u32,
-    /// How long the next such pause will be.
+    /// Length of the current backoff in rounds; doubles while the disk stays full.
     next_pause: u32,
-    /// Bytes that the journal had got when that was looked at, and when there were more last.
+    /// The journal's byte count when it was last sampled, and the time at which it last grew.
     seen: (u64, Tick),
-    /// Whether new files have been filled with zeros, or cannot be.
+    /// Whether zero-filling spare journal files has been attempted. It is done at most once.
     has_zeros: bool,
 }
 
 impl Compactor {
-    /// Goes on after recovery, which found these sealed files.
+    /// Creates the compactor from the sealed segments that recovery found.
     pub(crate) fn new(shared: Arc<Shared>, found: Sealed) -> Compactor {
         let files = Files::new(Arc::clone(&shared), Arc::clone(&shared.disk));
         let pace = Pace::new(Arc::clone(&shared));
@@ -126,7 +126,7 @@ impl Compactor {
         compactor
     }
 
-    /// How long the background thread waits when nothing rings.
+    /// Returns how long the maintenance thread sleeps if nothing wakes it.
     pub(crate) fn patience(shared: &Shared) -> Duration {
         match shared.tuned.sync_interval_ms() {
             0 => PATIENCE,
@@ -134,8 +134,8 @@ impl Compactor {
         }
     }
 
-    /// Does what is due, as often as something rings or patience ends. Where there was no room, it
-    /// is tried less and less often.
+    /// Runs one bounded round of maintenance, after a wake-up or timeout. Backs off exponentially
+    /// while the disk is full.
     pub(crate) fn round(&mut self) -> Result<(), TendError> {
         if self.pause > 0 {
             self.pause -= 1;
@@ -150,7 +150,8 @@ impl Compactor {
         done
     }
 
-    /// Whether nothing can be due: nobody has written since the last look, which was a moment ago.
+    /// Returns whether a round can be skipped: no work is pending, nothing was written since the
+    /// last retention check, and that check is recent.
     fn is_quiet(&mut self) -> bool {
         let Shared { options, counters, has_deleted, obsolete, .. } = &*self.shared;
         let (frames, now) = (counters.frames.load(Relaxed), options.clock.tick());
@@ -167,17 +168,17 @@ impl Compactor {
         is_quiet
     }
 
-    /// Seals all full journal files, and does nothing else.
+    /// Seals all full journal files, without any other maintenance.
     pub(crate) fn seal_all(&mut self) -> Result<(), TendError> {
         self.seal(usize::MAX, self.shared.options.clock.wall())
     }
 
-    /// Does all that is due.
+    /// Runs all maintenance that is due.
     pub(crate) fn pass(&mut self) -> Result<(), TendError> {
         self.pass_over(usize::MAX)
     }
 
-    /// Does what is due, with so many journal files at most.
+    /// Runs the maintenance that is due, on at most `files_max` journal files.
     fn pass_over(&mut self, files_max: usize) -> Result<(), TendError> {
         self.no_room = false;
         let done = self.work(files_max);
@@ -185,7 +186,7 @@ impl Compactor {
             self.shared.counters.tend_failures.fetch_add(1, Relaxed);
         }
         if self.no_room || self.shared.disk_full.load(Relaxed) {
-            // What waits to be used again is better used for what has to be written now.
+            // Delete the spare files, because pending writes need their space.
             let spares = std::mem::take(&mut *self.shared.spares.lock());
             remove(&self.shared, spares);
         } else {
@@ -208,7 +209,7 @@ impl Compactor {
         remove(&self.shared, obsolete);
         let clock = &self.shared.options.clock;
         let now = self.wall.now(clock.wall(), clock.tick());
-        // Until it is known that there is none.
+        // Stays set if this pass fails early.
         self.has_more = true;
         self.seal(files_max, now)?;
         self.dirty |= self.shared.has_deleted.swap(false, Relaxed);
@@ -216,7 +217,8 @@ impl Compactor {
         let (groups, waiting) = decide(&uses, &self.rules());
         self.waiting = waiting;
         if self.dirty && !groups.is_empty() {
-            // What is given back first may be what compaction needs.
+            // Checkpoint first: the files that it frees may provide the space that compaction
+            // needs.
             self.checkpoint()?;
         }
         let has_more = groups.len() > files_max || !self.full_files().is_empty();
@@ -226,7 +228,7 @@ impl Compactor {
         let mut rewritten = Ok(());
         for group in groups.iter().take(files_max) {
             let outcome = self.rewrite(group, now);
-            // Another one may need less room.
+            // If the disk is full, try the next group, which may need less space.
             if !self.no_room {
                 outcome?;
             } else if outcome.is_err() {
@@ -243,7 +245,7 @@ impl Compactor {
     fn rules(&self) -> Rules {
         let Shared { options, disk_full, .. } = &*self.shared;
         let is_full = disk_full.load(Relaxed) || self.next_pause > 1;
-        // A full disk cannot wait for more to be finished.
+        // On a full disk, compact recent files too instead of waiting for more acks.
         let keep = if is_full { 0 } else { options.journal_files_keep as u64 };
         Rules {
             keep_from: self.sealed_below.saturating_sub(keep),
@@ -253,7 +255,8 @@ impl Compactor {
         }
     }
 
-    /// How much of each sealed file is of use, once what topics do not keep at time `now` has gone.
+    /// Returns the usage of each sealed segment. If `now` is given, first drops the extents that
+    /// retention no longer keeps at that time.
     fn look(&mut self, now: Option<WallMs>) -> Vec<FileUse> {
         let known = self.sealed.iter();
         let known = known.map(|(file, written)| {
@@ -289,7 +292,8 @@ impl Compactor {
         uses.into_values().collect()
     }
 
-    /// On a full disk, sees to it that the newest file can go too, if most of it is finished.
+    /// On a full disk, rolls the journal if most messages in the active file are acknowledged, so
+    /// that the file can be reclaimed.
     fn leave_newest(&self) {
         let newest = self.shared.files.lock().last_key_value().map(|(sequence, _)| *sequence);
         let Some(newest) = newest.filter(|_| self.shared.disk_full.load(Relaxed)) else { return };
@@ -301,7 +305,7 @@ impl Compactor {
         }
     }
 
-    /// Says how many files there are.
+    /// Publishes the segment counts to the statistics counters.
     fn tell(&self) {
         let counters = &self.shared.counters;
         let waiting = self.waiting.iter().filter(|file| self.sealed.contains_key(file)).count();
@@ -310,14 +314,14 @@ impl Compactor {
     }
 }
 
-/// Removes files; what cannot be removed is tried again.
+/// Deletes files. A file that cannot be deleted is queued for a retry.
 fn remove(shared: &Shared, paths: Vec<PathBuf>) {
     for path in paths {
         match shared.disk.remove(&path) {
             Ok(()) => drop(shared.counters.files_removed.fetch_add(1, Relaxed)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot remove a file nobody needs");
+                tracing::warn!(path = %path.display(), %error, "failed to delete an obsolete log file; will retry");
                 shared.obsolete.lock().push(path);
             }
         }

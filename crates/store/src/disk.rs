@@ -1,10 +1,7 @@
-//! The narrow face between the log and the file system.
+//! The file system interface of the log. [`OsDisk`] is the real implementation; tests substitute
+//! ones that inject faults.
 //!
-//! [`OsDisk`] is the real one; tests put a failing one in its place. Paths are whole paths;
-//! nothing here knows what the bytes mean.
-//!
-//! Law: a call that returns `Ok` did all of it. A short write is an error of the disk, not a
-//! number for the caller to look at.
+//! A call that returns `Ok` has completed in full: a short write is reported as an error.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice};
@@ -20,101 +17,104 @@ mod uncached;
 pub use scratch::ScratchDisk;
 pub use uncached::UncachedFile;
 
-/// Most slices of one `pwritev`; Linux refuses more than 1024.
+/// Maximum number of slices per `pwritev`; Linux rejects more than 1024.
 const SLICES_MAX: usize = 1024;
 
-/// What positions, lengths and addresses of direct writes are multiples of, in bytes.
+/// Required alignment of file offsets, lengths and buffer addresses for direct I/O, in bytes.
 pub const DIRECT_ALIGN: usize = 4096;
 
-/// Where journal files live.
+/// The file system operations that the log uses.
 pub trait Disk: Send + Sync + 'static {
-    /// Makes a file that must not exist yet, open for reading and writing.
+    /// Creates a file and opens it for reading and writing.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Fails if the file already exists, or on an I/O error.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Opens an existing file for reads that bypass the page cache, where that can be:
-    /// for what is read once.
+    /// Opens an existing file for direct reads that bypass the page cache, for data that is read
+    /// only once.
     ///
     /// # Errors
-    /// As the file system says; `InvalidInput` or `Unsupported` where it has no such reads.
+    /// Returns `InvalidInput` or `Unsupported` if direct I/O is unavailable, or the underlying I/O
+    /// error.
     fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn UncachedFile>> {
         Ok(Arc::new(self.open(path)?))
     }
 
-    /// Removes a file.
+    /// Deletes a file.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes an empty directory. The default keeps it, which is always safe.
+    /// Deletes an empty directory. The default implementation leaves it in place, which is always
+    /// safe.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn remove_dir(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    /// Paths of everything directly in `dir`, in no particular order.
+    /// Returns the paths of all entries of `dir`, in no particular order.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
 
-    /// Gives the file `from` the name `to`, in place of what had it; both are in one directory, or in
-    /// two of one file system. A power loss leaves one of the two names.
+    /// Atomically renames `from` to `to`, replacing any existing file. Both must be on the same
+    /// file system. After a power loss the file has one of the two names.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Makes the names in `dir` durable.
+    /// Fsyncs the directory `dir`, making its entries durable.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Makes `dir` and what is missing above it.
+    /// Creates `dir` and any missing parent directories.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn make_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Makes the file `path` if it is absent and takes its lock, which is held until the answer
-    /// is dropped or the process ends, however it ends.
+    /// Takes an exclusive lock on the file `path`, creating it if necessary. The lock is held until
+    /// the returned guard is dropped or the process ends.
     ///
     /// # Errors
-    /// `WouldBlock` when somebody has it; else as the file system says.
+    /// Returns `WouldBlock` if the lock is already held, or the underlying I/O error.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 
-    /// Which running of the machine this is, where that can be known. While it stays the same, no
-    /// power was lost, so every write that succeeded is still there, synced or not.
+    /// Returns the kernel's boot id, if available. An unchanged id proves that power was not lost,
+    /// so every successful write is still readable, synced or not.
     fn boot_id(&self) -> Option<[u8; 16]> {
         None
     }
 }
 
-/// One open file. All positions are bytes from its start.
+/// An open file of a [`Disk`]. All positions are byte offsets from the start of the file.
 pub trait DiskFile: Send + Sync {
-    /// Fills as much of `buffer` as the file has from `at` on; less than its length only at the
-    /// end of the file.
+    /// Reads into `buffer` from offset `at` and returns the bytes read. The read is short only at
+    /// the end of the file.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
-    /// What the file has from `at` on, at most `len` bytes; less only at the end of the file.
+    /// Reads `len` bytes from offset `at` into a new buffer. The read is short only at the end of
+    /// the file.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn read_new(&self, at: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len];
         let filled = self.read_at(at, &mut bytes)?;
@@ -122,66 +122,67 @@ pub trait DiskFile: Send + Sync {
         Ok(bytes)
     }
 
-    /// Writes all of `slices` from `at` on. On an error, any part of them may be in the file.
+    /// Writes all of `slices` at offset `at`.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error. Any part of the data may have been written.
     fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()>;
 
-    /// As [`write_at`](Self::write_at), bypassing the page cache where that can be: for what
-    /// nobody is about to read. `at`, and address and length of `bytes`, are multiples of
-    /// [`DIRECT_ALIGN`]. Meanwhile nothing else is done by this handle but syncs.
+    /// Writes like [`write_at`](Self::write_at), but bypasses the page cache if possible. `at` and
+    /// the address and length of `bytes` must be multiples of [`DIRECT_ALIGN`]. Only syncs may run
+    /// concurrently on this handle.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn write_direct_at(&self, at: u64, bytes: IoSlice<'_>) -> io::Result<()> {
         self.write_at(at, &mut [bytes])
     }
 
-    /// Waits until the device has what was written (`fdatasync`). After an error the kernel may
-    /// have dropped the bytes and forgotten that it did, so it must not be tried again on this
-    /// handle.
+    /// Flushes written data to the device (`fdatasync`).
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error. Do not retry on this handle: the kernel may have dropped
+    /// the dirty pages and cleared the error.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Cuts or extends (with zeros) the file to `len` bytes.
+    /// Truncates the file to `len` bytes, or extends it with zeros.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Reserves `len` bytes, reading as zeros, so that a later data sync need not touch metadata.
+    /// Allocates disk space for the first `len` bytes (`fallocate`), so that a later data sync need
+    /// not update the file size. New space reads as zeros.
     ///
     /// # Errors
-    /// As the file system says; some cannot reserve at all.
+    /// Returns the underlying I/O error. Some file systems do not support preallocation.
     fn preallocate(&self, len: u64) -> io::Result<()>;
 
-    /// Length of the file in bytes.
+    /// Returns the file size in bytes.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether the file has no byte.
+    /// Returns whether the file is empty.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns the underlying I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 }
 
-/// Fills as much of `buffer` as `file` has from `at` on. Less than that is an error of the disk, and
-/// no end of the file.
+/// Reads into `buffer` from offset `at`. A short read before the end of the file is reported as an
+/// error.
 pub(crate) fn read_available(file: &dyn DiskFile, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let filled = file.read_at(at, buffer)?;
     check_short(file, at, filled, buffer.len())?;
     Ok(filled)
 }
 
-/// As [`read_available`], at most `len` bytes.
+/// Reads up to `len` bytes from offset `at` into a new buffer. A short read before the end of the
+/// file is reported as an error.
 pub(crate) fn read_new_available(file: &dyn DiskFile, at: u64, len: usize) -> io::Result<Vec<u8>> {
     let bytes = file.read_new(at, len)?;
     check_short(file, at, bytes.len(), len)?;
@@ -190,38 +191,38 @@ pub(crate) fn read_new_available(file: &dyn DiskFile, at: u64, len: usize) -> io
 
 fn check_short(file: &dyn DiskFile, at: u64, filled: usize, wanted: usize) -> io::Result<()> {
     if filled < wanted && file.len()? > at + filled as u64 {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "read less than there is"));
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "short read before the end of the file"));
     }
     Ok(())
 }
 
-/// Whether `error` says that there is no room.
+/// Returns whether `error` means that the disk is full or a quota is exceeded.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Puts a file of `bytes` in the place of `path`, by way of `temporary` in the same directory. The bytes
-/// are durable before they get the name, and the name is after a sync of the directory. On an error
-/// nothing is left of it.
+/// Atomically replaces `path` with `bytes`: writes and syncs `temporary` in the same directory,
+/// then renames it. The caller must sync the directory to make the rename durable. On an error the
+/// temporary file is deleted.
 pub(crate) fn put_whole(
     disk: &dyn Disk,
     path: &Path,
     temporary: &Path,
     bytes: &[u8],
 ) -> io::Result<()> {
-    // One that a failure left there.
+    // An earlier failure may have left the temporary file behind.
     let _ = disk.remove(temporary);
     let written = disk.create(temporary).and_then(|file| {
         file.write_at(0, &mut [IoSlice::new(bytes)])?;
         file.sync_data()
     });
     written.and_then(|()| disk.rename(temporary, path)).inspect_err(|_| {
-        // Half of it is of no use, and the room may be.
+        // Free the space of the partial file.
         let _ = disk.remove(temporary);
     })
 }
 
-/// The operating system's files.
+/// The [`Disk`] backed by the operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsDisk;
 
@@ -296,7 +297,7 @@ impl DiskFile for File {
     }
 
     fn read_new(&self, at: u64, len: usize) -> io::Result<Vec<u8>> {
-        // Zeroing first what is overwritten at once would cost a tenth of reading it.
+        // Zeroing the buffer first would add about 10% to the cost of the read.
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             let from = at + bytes.len() as u64;
@@ -306,7 +307,7 @@ impl DiskFile for File {
                 Err(error) => return Err(error.into()),
             }
         }
-        // There may have been room for more.
+        // The allocation may be larger than requested.
         bytes.truncate(len);
         Ok(bytes)
     }
@@ -331,13 +332,13 @@ impl DiskFile for File {
     #[cfg(target_os = "linux")]
     fn write_direct_at(&self, at: u64, bytes: IoSlice<'_>) -> io::Result<()> {
         if set_direct(self, true).is_err() {
-            // Some file systems know no such writes.
+            // Some file systems do not support `O_DIRECT`.
             return DiskFile::write_at(self, at, &mut [bytes]);
         }
         let written = DiskFile::write_at(self, at, &mut [IoSlice::new(&bytes)]);
         set_direct(self, false)?;
         match written {
-            // A device with larger blocks than ours, for one.
+            // For example, the device's block size exceeds `DIRECT_ALIGN`.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 DiskFile::write_at(self, at, &mut [bytes])
             }

@@ -1,7 +1,7 @@
-//! What can go wrong in the log, one enum per operation.
+//! The error types of the log, one per operation.
 //!
-//! Law: each sentence names the file or the topic, says why, and what to do next; each error says
-//! through [`Fault`] what a caller should do about it.
+//! Each message names the file or topic, the cause and the remedy. Converting to a [`Fault`] tells
+//! the caller whether to retry.
 
 use danube_core::sequence::SequenceRefusal;
 use danube_core::{Epoch, Fault, FaultKind, Offset, TopicId};
@@ -9,85 +9,77 @@ use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// A place in the journal that cannot be read, and the topic it stopped.
+/// Corrupt or missing data in the log, and the topic that is stopped because of it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "topic {topic} is stopped: {what} at byte {position} of {}; restore the file from a copy, or \
-     let `danube doctor --repair` go on without what is lost",
+    "topic {topic} is stopped because the log is damaged: {what} at byte {position} of {}; \
+     restore the file from a backup, or run `danube doctor --repair` to continue without the \
+     lost messages",
     file.display()
 )]
 pub struct Damage {
-    /// The topic.
     pub topic: TopicId,
-    /// The journal file.
+    /// The damaged journal or segment file.
     pub file: PathBuf,
-    /// Where in it the damaged frame begins, in bytes.
+    /// Byte offset of the damaged frame in the file.
     pub position: u64,
-    /// What is wrong there.
+    /// Description of the damage. It is stored in checkpoints as free text.
     pub what: String,
 }
 
-/// Why a store could not be opened.
+/// An error from opening the log.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// Another process has the directory.
+    /// Another process holds the lock on the log directory.
     #[error("{} is in use by another process; stop it, or choose another directory", dir.display())]
     Locked {
-        /// The directory.
         dir: PathBuf,
     },
-    /// The file system refused.
-    #[error("cannot {action} {}: {error}; check that the disk is there and writable", path.display())]
+    /// A file system operation failed.
+    #[error("cannot {action} {}: {error}; check that the disk is mounted and writable", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed, as a verb phrase.
         action: &'static str,
-        /// On which file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The text of the I/O error.
         error: String,
     },
-    /// The file was written by another version.
+    /// A log file has a format version that this release does not read.
     #[error(
-        "{} has format {version}, this version reads {supported}; start the version that wrote \
-         it, or give this one an empty directory", path.display()
+        "{} has format {version}, but this release reads format {supported}; start the \
+         release that wrote it, or use an empty directory", path.display()
     )]
     Version {
-        /// The file.
         path: PathBuf,
-        /// Its format version.
         version: u32,
-        /// What this version reads.
         supported: u32,
     },
     /// A log of format 3 cannot be migrated. The release that wrote it can still be started.
     #[error("cannot migrate the log in {} from format 3, and it is unchanged: {reason}", dir.display())]
     Migration {
-        /// The log directory.
         dir: PathBuf,
-        /// The cause, and what to do.
+        /// The cause and the remedy.
         reason: String,
     },
-    /// The checkpoint that the journal builds upon cannot be read in any copy. What is in the
-    /// files of the log cannot be told from leftovers without it, nor how far subscriptions have come.
+    /// Neither copy of the checkpoint that the journal depends on is readable. Without it, live
+    /// segments cannot be told from obsolete ones, and subscription progress is unknown.
     #[error(
-        "{} cannot be read, nor can its copy: checkpoint {needed} is needed and {found} is what \
-         there is; restore either file from a copy, or run `danube doctor` to rebuild it from \
-         the files of the log", path.display()
+        "neither {} nor its copy holds a usable checkpoint (required: {needed}, found: \
+         {found}); restore either file from a backup, or run `danube doctor --repair` to \
+         rebuild it from the log files", path.display()
     )]
     Checkpoint {
-        /// The file.
         path: PathBuf,
-        /// Number of the checkpoint that is needed at least; 0 when any would do.
+        /// Lowest acceptable checkpoint id; 0 if any is acceptable.
         needed: u64,
-        /// Number of the newest one that can be read; 0 when there is none.
+        /// Id of the newest readable checkpoint; 0 if there is none.
         found: u64,
     },
-    /// The file's name and its header say different sequence numbers.
-    #[error("{} says it is journal file {sequence}; give it its name back", path.display())]
+    /// The sequence number in a journal file's name differs from the one in its header.
+    #[error("the header of {} identifies it as journal file {sequence}; rename the file to match", path.display())]
     Misnamed {
-        /// The file.
         path: PathBuf,
-        /// What its header says.
+        /// The sequence number in the file's header.
         sequence: u64,
     },
 }
@@ -98,73 +90,72 @@ impl OpenError {
     }
 }
 
-/// Why an append (or a recording of progress) did not happen. Nothing of it is in the log, but for [`Unshipped`](Self::Unshipped).
+/// An error from appending messages or recording subscription progress. Nothing was written, except
+/// in the case of [`NotUploaded`](Self::NotUploaded).
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AppendError {
     /// Too many appends are waiting for the disk.
     #[error("the journal's queue is full; try again in a moment")]
     Full,
-    /// The disk refused. Appends go on by themselves once the cause is gone.
+    /// A disk operation failed. Appends succeed again without a restart once the cause is fixed.
     #[error(
-        "cannot {action} {}: {error}; free space or mend the disk, then try again",
+        "cannot {action} {}: {error}; free disk space or repair the disk, then try again",
         path.display()
     )]
     Io {
-        /// What was tried.
+        /// The operation that failed, as a verb phrase.
         action: &'static str,
-        /// On which file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The text of the I/O error.
         error: String,
     },
-    /// The store is closing.
+    /// The log is closing or closed.
     #[error("the journal is closed; try again when the broker is up")]
     Closed,
-    /// The broker has it, and was to answer once the shared store had it too. Nobody knows whether it does.
+    /// The write is in the local log, but uploads stopped before remote storage confirmed it. The
+    /// outcome is unknown.
     #[error(
-        "it is written on this broker, and shipping to the shared store has ended before it was known to be there; \
-         try again"
+        "the write is stored on this broker, but uploads stopped before remote storage \
+         confirmed it; try again"
     )]
     Unshipped,
-    /// More bytes than one append may have.
+    /// The append exceeds the size limit of one frame or of the write queue.
     #[error("append of {bytes} bytes is above the limit of {max}; send smaller batches")]
     TooLarge {
-        /// Bytes of the append, with its framing.
+        /// Size of the append in bytes, including framing.
         bytes: usize,
-        /// Most bytes allowed.
         max: usize,
     },
-    /// No record given.
+    /// The append contains no records.
     #[error("append without a record; give at least one")]
     Empty,
-    /// The handle belongs to an earlier assignment of the topic.
-    #[error("topic {topic} is at epoch {current}, not {epoch}; look it up again")]
+    /// The topic handle is stale: the topic has since been assigned a higher epoch.
+    #[error("topic {topic} is at epoch {current}, so writes at epoch {epoch} are fenced; look the \
+         topic up again")]
     Fenced {
-        /// The topic.
         topic: TopicId,
-        /// Epoch of the handle.
+        /// Epoch of the stale handle.
         epoch: Epoch,
-        /// Highest epoch seen.
+        /// Highest epoch that the log has seen for the topic.
         current: Epoch,
     },
-    /// A numbered batch is not the one that comes next.
+    /// A batch from an idempotent producer failed the sequence number check.
     #[error("topic {topic}: {why}")]
     Sequence {
-        /// The topic.
         topic: TopicId,
-        /// What is wrong with its number.
         why: SequenceRefusal,
     },
     /// The topic was deleted.
     #[error("topic {0} is deleted")]
     Forgotten(TopicId),
-    /// The topic's last offsets are used up.
-    #[error("topic {0} has no offsets left; make a new topic")]
+    /// The topic has used up its offset range.
+    #[error("topic {0} has no offsets left; create a new topic")]
     Exhausted(TopicId),
-    /// Progress of a topic of another store was to be recorded with the append.
-    #[error("topic {0} is kept in another directory; record its progress by itself")]
+    /// An atomic append included subscription progress of a topic that belongs to a different log.
+    #[error("cannot record the progress of topic {0} atomically with this append: it is in a \
+         different log directory; record it separately")]
     Elsewhere(TopicId),
-    /// Damage in the journal has stopped the topic.
+    /// The topic is stopped because its data in the log is damaged.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }
@@ -174,7 +165,7 @@ impl AppendError {
         AppendError::Io { action, path: path.to_path_buf(), error: error.to_string() }
     }
 
-    /// What a caller should do about it.
+    /// Returns the error class, which tells the caller whether to retry.
     pub fn kind(&self) -> FaultKind {
         match self {
             AppendError::Full => FaultKind::Exhausted,
@@ -199,37 +190,35 @@ impl From<AppendError> for Fault {
     }
 }
 
-/// Why a read did not happen.
+/// An error from reading a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReadError {
     /// Too many reads are waiting for the disk.
     #[error("too many reads are waiting for the disk; try again in a moment")]
     Busy,
-    /// The disk refused.
+    /// Reading the file failed.
     #[error("cannot read offset {offset} of topic {topic} from {}: {error}; try again, then check the disk", path.display())]
     Io {
-        /// The topic.
         topic: TopicId,
         /// First offset that could not be read.
         offset: Offset,
-        /// The journal file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The text of the I/O error.
         error: String,
     },
-    /// The store is closing.
+    /// The log is closing or closed.
     #[error("the journal is closed; try again when the broker is up")]
     Closed,
     /// The topic was deleted.
     #[error("topic {0} is deleted")]
     Forgotten(TopicId),
-    /// Damage in the journal has stopped the topic.
+    /// The topic is stopped because its data in the log is damaged.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }
 
 impl ReadError {
-    /// What a caller should do about it.
+    /// Returns the error class, which tells the caller whether to retry.
     pub fn kind(&self) -> FaultKind {
         match self {
             ReadError::Busy => FaultKind::Exhausted,
@@ -246,22 +235,22 @@ impl From<ReadError> for Fault {
     }
 }
 
-/// Why a pass of background work stopped. What it did not finish is done by a later one; nothing
-/// that was acknowledged is touched.
+/// An error from log maintenance (sealing, compaction, checkpoints). Acknowledged data is
+/// unaffected, and a later pass retries the work.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TendError {
-    /// The file system refused.
-    #[error("cannot {action} {}: {error}; free space or mend the disk, it is tried again", path.display())]
+    /// A file system operation failed.
+    #[error("cannot {action} {}: {error}; free disk space or repair the disk; the operation will be \
+         retried", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed, as a verb phrase.
         action: &'static str,
-        /// On which file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The text of the I/O error.
         error: String,
     },
-    /// The journal could not be made durable.
-    #[error("no checkpoint: {0}")]
+    /// Syncing the journal failed.
+    #[error("cannot write a checkpoint because the journal failed to sync: {0}")]
     Journal(AppendError),
 }
 
@@ -271,15 +260,14 @@ impl TendError {
     }
 }
 
-/// Why closing could not make everything durable.
+/// The final sync failed while closing the log, so acknowledged writes may not be durable.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "cannot sync {}: {error}; what was acknowledged as `async` or `os_cache_flush` may not \
-     survive a power loss", path.display()
+    "cannot sync {}: {error}; writes acknowledged in `async` or `os_cache_flush` mode may \
+     not survive a power loss", path.display()
 )]
 pub struct CloseError {
-    /// The journal file.
     pub path: PathBuf,
-    /// What the operating system said.
+    /// The text of the I/O error.
     pub error: String,
 }

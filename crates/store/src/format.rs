@@ -1,9 +1,7 @@
-//! Every byte layout of the log, and what goes with it: frames, headers and names of files, extents,
-//! what is known of topics.
+//! The on-disk encodings of the log: frames, file headers and names, extents and topic metadata. No
+//! I/O happens here.
 //!
-//! What this leaves to others: reading and writing files.
-//!
-//! Law: what is encoded decodes to the same, and no bytes can make decoding panic.
+//! Every encoding round-trips, and decoding never panics on any input.
 
 pub(crate) mod batch;
 pub(crate) mod directory;

@@ -1,9 +1,7 @@
-//! Doors for fuzzing: any bytes in, no panic, and what decodes encodes to the same again.
+//! Entry points for fuzzing. Each accepts any input, must not panic, and checks that decoded data
+//! round-trips.
 //!
-//! The targets are in `fuzz/`, a workspace of its own for `cargo fuzz run TARGET`; the same
-//! functions run over its corpus in the ordinary tests. Nothing else calls them.
-//!
-//! Law: each function accepts every input.
+//! The fuzz targets in `fuzz/` call them, and the ordinary tests run them over its corpus.
 
 use crate::compact::checkpoint;
 use crate::disk::{Disk, DiskFile};
@@ -26,10 +24,10 @@ use std::sync::Arc;
 use std::sync::mpsc;
 
 const DIR: &str = "/fuzz";
-/// Topics that are looked at after opening.
+/// Number of topics that are read and written after the fuzzed log is opened.
 const TOPICS: u32 = 4;
 
-/// A journal file's header, a frame's header and its payload.
+/// Fuzzes the decoders of the file header, the frame header and the message payload.
 pub fn frame(bytes: &[u8]) {
     if let Some(header) = bytes.first_chunk::<FILE_HEADER_LEN>().and_then(FileHeader::decode) {
         let again = header.encode();
@@ -56,7 +54,7 @@ pub fn frame(bytes: &[u8]) {
     }
 }
 
-/// Progress records.
+/// Fuzzes the decoder of subscription progress records.
 pub fn step(bytes: &[u8]) {
     let Some((count, rest)) = bytes.split_first() else { return };
     if let Some(records) = step::decode(rest, u32::from(*count)) {
@@ -64,7 +62,7 @@ pub fn step(bytes: &[u8]) {
     }
 }
 
-/// A sealed file: what stands behind its frames, and the frames as an extent.
+/// Fuzzes reading a sealed segment: its indexes, topic directory, footer and frames.
 pub fn segment(bytes: &[u8]) {
     let number = compacted_number(1, 1);
     if let Some(index) = decode_index(number, bytes) {
@@ -78,7 +76,7 @@ pub fn segment(bytes: &[u8]) {
             found.flat_map(|(id, point)| point.extents.into_iter().map(move |it| (id, it))),
         );
     }
-    // All of it as one extent that has no index.
+    // Also read the whole file as one extent without an index.
     let (from, to) = (FILE_HEADER_LEN as u64, bytes.len() as u64);
     extents.push((
         TopicId(1),
@@ -106,7 +104,7 @@ pub fn segment(bytes: &[u8]) {
     }
 }
 
-/// A checkpoint.
+/// Fuzzes the checkpoint decoder.
 pub fn checkpoint(bytes: &[u8]) {
     if let Some((_, Some(found))) = checkpoint::decode(bytes) {
         let again = checkpoint::encode(&found);
@@ -114,9 +112,10 @@ pub fn checkpoint(bytes: &[u8]) {
     }
 }
 
-/// Any files as a data directory: looked at, opened, written to, repaired, opened again.
+/// Fuzzes a whole log directory: inspects it, opens it, appends, repairs it and opens it again.
 ///
-/// The bytes are files one after the other: which one (1 byte), its length (2 bytes), its bytes.
+/// The input is a sequence of files, each encoded as a name selector (1 byte), a length (2 bytes)
+/// and the contents.
 pub fn open(bytes: &[u8]) {
     let disk = MemoryDisk::default();
     let dir = Path::new(DIR);
@@ -165,7 +164,7 @@ fn use_it(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
             log.read(from, limit, move |outcome| drop(tell.send(outcome)));
             match answer.recv() {
                 Ok(Ok(batch)) if !batch.records.is_empty() => {
-                    assert!(batch.next > from, "reading goes on");
+                    assert!(batch.next > from, "each read advances the offset");
                     from = batch.next;
                 }
                 _ => break,
@@ -183,7 +182,7 @@ fn use_it(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
     let _ = store.close();
 }
 
-/// Files in memory.
+/// An in-memory [`Disk`].
 #[derive(Default)]
 struct MemoryDisk(Mutex<BTreeMap<PathBuf, Arc<MemoryFile>>>);
 

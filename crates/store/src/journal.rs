@@ -1,9 +1,9 @@
-//! The journal: which file groups go to, and what happens when the disk refuses.
+//! The journal (write-ahead log): manages the active file and handles failed writes and syncs.
 //!
-//! Law: a file gets its name only once all that counts in the earlier ones is durable. When a write
-//! or a sync failed, the file is left for good; the next file's header says from which log sequence
-//! number on the rest of the earlier ones is void. What of it was acknowledged is written again into
-//! that next file first.
+//! Invariant: a file gets its final name only after all valid data in earlier files is durable.
+//! After a failed write or sync the file is abandoned. The next file's header gives the log
+//! sequence number from which earlier frames are invalid, and acknowledged frames that were not
+//! durable are rewritten into it first.
 
 use crate::error::{AppendError, CloseError};
 use crate::format::frame::{Tip, mark};
@@ -35,29 +35,30 @@ use direct::Direct;
 use next::Next;
 use previous::Previous;
 
-/// Where frames are appended.
+/// The writer thread's view of the journal files that it appends to.
 pub(crate) struct Journal {
     shared: Arc<Shared>,
     active: Option<Active>,
-    /// The file before, while it is not durable; then the active one has no name.
+    /// The previous journal file, while it is still being synced. Until then the active file has a
+    /// temporary name.
     previous: Option<Previous>,
-    /// The sync that runs beside the writing of the active file.
+    /// The background sync of the active file, if one was started.
     part: Option<BackgroundSync>,
-    /// The file to come, if it is made early.
+    /// The next journal file, if it is being created in advance.
     next: Option<Next>,
     direct: Direct,
     next_sequence: u64,
-    /// Everything below this log sequence number is durable.
+    /// All frames below this log sequence number are durable.
     durable_lsn: u64,
-    /// What was acknowledged since.
+    /// Frames that are acknowledged but not yet durable.
     unsynced: Vec<UnsyncedFrame>,
-    /// Whether the files that have it failed to sync.
+    /// Whether a sync failed, so that the frames in `unsynced` must be rewritten to a new file.
     unsafe_frames: bool,
 }
 
 impl Journal {
-    /// A journal whose first file, made when it is needed, is `next_sequence`; everything below
-    /// `lsn` is durable.
+    /// Creates the journal. Its first file is created on demand with number `next_sequence`. All
+    /// frames below `lsn` must be durable.
     pub(crate) fn new(shared: Arc<Shared>, next_sequence: u64, lsn: u64) -> Journal {
         Journal {
             shared,
@@ -73,27 +74,27 @@ impl Journal {
         }
     }
 
-    /// Everything below this log sequence number is durable.
+    /// Returns the log sequence number below which all frames are durable.
     pub(crate) fn durable_lsn(&self) -> u64 {
         self.durable_lsn
     }
 
-    /// Whether anything that was acknowledged may be lost to a power cut.
+    /// Returns whether a power loss could lose acknowledged frames.
     pub(crate) fn has_unsynced(&self) -> bool {
         !self.unsynced.is_empty()
     }
 
-    /// Whether something that was acknowledged is in no file that can be relied on.
+    /// Returns whether acknowledged frames must be rewritten because their file failed to sync.
     pub(crate) fn is_unsafe(&self) -> bool {
         self.unsafe_frames
     }
 
-    /// Keeps a frame that was acknowledged until it is durable.
+    /// Keeps an acknowledged frame in memory until it is durable.
     pub(crate) fn keep(&mut self, kept: UnsyncedFrame) {
         self.unsynced.push(kept);
     }
 
-    /// What was acknowledged with a log sequence number below `lsn` needs to be kept no more.
+    /// Records that all frames below `lsn` are durable, and drops their in-memory copies.
     fn durable_below(&mut self, lsn: u64) {
         self.durable_lsn = self.durable_lsn.max(lsn);
         let durable = self.unsynced.partition_point(|kept| kept.header.lsn < lsn);
@@ -108,7 +109,7 @@ impl Journal {
         self.unsynced.shrink_to(1024);
     }
 
-    /// What was acknowledged is in files that cannot be relied on, from `sequence` on.
+    /// Records that the unsynced frames in journal files from `sequence` on cannot be trusted.
     fn all_unsafe(&mut self, sequence: u64) {
         self.unsafe_frames = !self.unsynced.is_empty();
         if self.unsafe_frames {
@@ -116,8 +117,8 @@ impl Journal {
         }
     }
 
-    /// Sees to it that there is room for `bytes` in the active file, and for what such a priority
-    /// leaves to others. What is small may go on in the file in reserve.
+    /// Preallocates `bytes` in the active file, plus the headroom that `priority` must leave for
+    /// more important writes. Small appends and progress records may fall back to the reserve file.
     pub(crate) fn reserve(
         &mut self,
         bytes: u64,
@@ -129,7 +130,7 @@ impl Journal {
         {
             let _ = self.finish_sync();
             if self.unsafe_frames {
-                // What a failed sync has left in doubt comes first, and its file is the next one.
+                // Frames from a failed sync must be rewritten first, which also starts a new file.
                 self.rewrite(tip.lsn)?;
             } else {
                 let next = self.begin(tip, 0)?;
@@ -142,11 +143,11 @@ impl Journal {
         }
         match &reserved {
             Err(error) if !self.shared.disk_full.swap(true, Relaxed) => {
-                tracing::warn!(%error, "the journal's disk is full; only what is small is taken");
+                tracing::warn!(%error, "the journal's disk is full; accepting only small messages and acks");
                 self.shared.wake.set();
             }
             Ok(()) if priority == Priority::Large && self.shared.disk_full.swap(false, Relaxed) => {
-                tracing::info!("the journal's disk has room again");
+                tracing::info!("the journal's disk has free space again");
             }
             _ => {}
         }
@@ -157,31 +158,31 @@ impl Journal {
         match self.active.as_mut() {
             Some(active) => active.extend(&self.shared, bytes, priority),
             None => {
-                let error = io::Error::other("its newest file has failed to sync");
-                Err(AppendError::io("go on in", &self.shared.options.dir, &error))
+                let error = io::Error::other("the newest journal file failed to sync");
+                Err(AppendError::io("append to the journal in", &self.shared.options.dir, &error))
             }
         }
     }
 
-    /// Sequence of the active file, and where the next group goes in it.
+    /// Returns the active file's sequence number and the byte offset of the next write.
     pub(crate) fn place(&self) -> Option<(u64, u64)> {
         self.active.as_ref().map(|active| (active.sequence, active.len))
     }
 
-    /// Bytes that such a priority may take of the active file as it is.
+    /// Returns the bytes that writes of `priority` can use in the active file without growing it.
     pub(crate) fn room(&self, priority: Priority) -> u64 {
         self.active.as_ref().map_or(0, |active| active.room(&self.shared, priority))
     }
 
-    /// Writes `group`, which a sync will follow if `synced`, to the active file. On an error
-    /// nothing of it counts.
+    /// Writes `group` to the active file; `synced` says whether an fsync will follow. On an error,
+    /// none of the group's frames are valid.
     pub(crate) fn write(
         &mut self,
         group: &Group,
         synced: bool,
         lsn: u64,
     ) -> Result<(), AppendError> {
-        let active = self.active.as_mut().expect("made ready for this group");
+        let active = self.active.as_mut().expect("the writer prepared a journal file for this group");
         let options = &self.shared.options;
         let suits = self.direct.suits(group, synced, options);
         let direct = if suits { self.direct.write(active, group, options) } else { None };
@@ -194,18 +195,20 @@ impl Journal {
             return Ok(());
         };
         let failure = AppendError::io("write", &active.path, &error);
-        // Nothing else may stand where what failed may have got to the disk: a power loss could
-        // bring that back in its place. The next file makes it void.
+        // Never overwrite the range of a failed write: a power loss could bring the failed data
+        // back. The next file's header invalidates it.
         let _ = active.file.set_len(active.len);
         let path = active.path.display();
-        tracing::warn!(%path, %error, "cannot write to the journal file; going on in a new one");
+        tracing::warn!(%path, %error, "failed to write the journal file; switching to a new file");
         if active.is_empty() {
-            // Nothing in it counts, so the next one takes its place; once nobody gives this one its name.
+            // The file has no frames, so reuse its number. Wait first: a background sync may be
+            // renaming it.
             self.next_sequence = active.sequence;
             let _ = self.finish_sync();
             self.active = None;
         } else if uncached {
-            // The unit that it began in has what counts too, and nobody knows what the device did to it.
+            // The failed direct write also covered earlier frames in its first block, which may now
+            // be corrupt.
             let _ = self.finish_sync();
             if let Some(active) = self.active.take() {
                 self.all_unsafe(active.sequence);
@@ -216,8 +219,8 @@ impl Journal {
         Err(failure)
     }
 
-    /// Makes everything written so far durable; the next frame will be `next_lsn`. On an error
-    /// the last `unkept` bytes do not count, and the file is left.
+    /// Syncs everything written so far; `next_lsn` is the next log sequence number. On an error the
+    /// last `unacked_bytes` are discarded and the file is abandoned.
     pub(crate) fn sync(&mut self, unkept: u64, next_lsn: u64) -> Result<(), AppendError> {
         self.finish_sync()?;
         let Some(active) = self.active.as_mut() else {
@@ -234,35 +237,36 @@ impl Journal {
             self.all_durable(next_lsn);
             return Ok(());
         };
-        let active = self.active.take().expect("present just now");
-        tracing::warn!(%error, "journal file failed to sync; going on in a new one");
+        let active = self.active.take().expect("the active file was just synced");
+        tracing::warn!(%error, "journal file failed to sync; switching to a new file");
         let end = active.len - unkept;
         if unkept > 0 {
-            // The next file makes the rest void even where this cannot.
+            // Best effort: the next file's header invalidates these frames anyway.
             let _ = active.file.set_len(end);
         }
         self.all_unsafe(active.sequence);
         Err(error)
     }
 
-    /// Makes everything that was acknowledged durable, also what a failed sync left unsafe.
+    /// Makes all acknowledged frames durable, rewriting them if an earlier sync failed.
     pub(crate) fn flush(&mut self, next_lsn: u64) -> Result<(), AppendError> {
         if self.unsafe_frames { self.rewrite(next_lsn) } else { self.sync(0, next_lsn) }
     }
 
-    /// Goes on in a new file if there is room for one, so that the present one can be given back.
+    /// Starts a new journal file so that the current one can be reclaimed. Does nothing if the
+    /// current one is empty or no file can be created.
     pub(crate) fn leave(&mut self, tip: Tip) {
         if self.active.as_ref().is_none_or(Active::is_empty) {
             return;
         }
         let left = self.finish_sync().and_then(|()| self.begin(tip, 0));
         if let Err(error) = left.and_then(|next| self.roll(next, tip.lsn)) {
-            tracing::debug!(%error, "cannot go on in a new journal file");
+            tracing::debug!(%error, "failed to start a new journal file");
         }
     }
 
-    /// Leaves the journal whole: synced, with a mark that says so, and without what was reserved
-    /// and not used.
+    /// Closes the journal: syncs it, appends the clean-close marker and truncates unused
+    /// preallocated space.
     pub(crate) fn close(&mut self, tip: Tip) -> Result<(), CloseError> {
         self.forget_next();
         let path = self.shared.options.dir.clone();
@@ -278,8 +282,8 @@ impl Journal {
         }
         let _ = active.file.set_len(active.len);
         if let Err(error) = marked.and_then(|()| active.file.sync_data()) {
-            // Everything before it is durable; the next start only cannot be as sure of it.
-            tracing::debug!(%error, "cannot mark the end of the journal");
+            // The data is durable. Without the marker, the next start only has to assume a crash.
+            tracing::debug!(%error, "failed to write the journal's clean-close marker");
         }
         Ok(())
     }

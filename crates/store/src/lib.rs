@@ -1,36 +1,41 @@
-//! The log: one journal per data directory, shared by all topics, with group commit.
+//! The local log: one journal (write-ahead log) per directory, shared by all topics, with group
+//! commit.
 //!
-//! [`Store`] owns the directory, one writer thread and one reader thread; a [`TopicLog`] is the
-//! handle of one topic on it. Here live the bytes on disk (`docs/formats/journal.md`), their
-//! recovery after a crash, and the memory of recent batches. What this crate leaves to others:
-//! which topics exist (the catalog), who receives a message (the engine of `danube-core`), what a
-//! record means (the wire), and any async runtime: everything here answers through callbacks.
+//! [`Store`] owns the directory and the writer, reader and maintenance threads. A [`TopicLog`] is
+//! the handle of one topic. Records are opaque bytes, and results arrive through callbacks, so the
+//! crate needs no async runtime. `docs/formats/journal.md` has the file layout.
 //!
-//! Law: what was acknowledged is readable, in order, after whatever its durability mode promises
-//! to survive; what cannot be read is named and stops its own topic alone, never skipped silently.
+//! Data is written in checksummed *frames*. A full journal file is *sealed*: it gets an index and
+//! becomes a *segment*, which compaction may later merge with others. An *extent* is one topic's
+//! range of messages in a segment. A *checkpoint* holds all other state, including subscription
+//! *progress* (cursors and acks).
 //!
-//! Each module imports only those above it (a test sees to it):
+//! Invariant: acknowledged messages stay readable, in order, after any failure that their
+//! durability mode covers. Unreadable data is reported and stops only the topics that it may
+//! affect; it is never skipped silently.
 //!
-//! | module | owns | never does |
-//! |---|---|---|
-//! | `error`, `options` | what can go wrong; settings, time, counts | |
-//! | `sync` | locks that a test can replace | |
-//! | `disk` | files, direct reads and writes, memory for them | knows a format |
-//! | `format` | every byte layout | IO |
-//! | `topic` | a topic's state and tail in memory | |
-//! | `shared` | what threads and handles have in common; the queues between them | |
-//! | `journal` | appends, group commit, failed syncs, room on the disk | reads old messages |
-//! | `segment` | files that are full: sealing, writing, reading one | decides when |
-//! | `read` | the threads that read; reading ahead | writes |
-//! | `compact` | retention, compaction, checkpoints, files that are used again | |
-//! | `ship` | cuts of the journal for another machine, and a log made of them | knows where they go |
-//! | `recover` | from files to topics at a start | |
-//! | `started` | which start of the process had the log open last | decides what follows |
-//! | `migrate` | converts a log of format 3 before it is opened | |
-//! | `doctor` | explains and repairs a stopped store | runs beside one |
-//! | `store` | handles and threads | |
+//! Each module imports only those above it, which a test checks:
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `error`, `options` | error types; settings, clock and statistics |
+//! | `sync` | locks that a concurrency test can replace |
+//! | `disk` | file system interface and direct I/O |
+//! | `format` | on-disk encodings, without I/O |
+//! | `topic` | in-memory topic state and the tail cache |
+//! | `shared` | state and queues shared by threads and handles |
+//! | `journal` | group commit, failed syncs, disk space |
+//! | `segment` | sealing, writing and reading segments |
+//! | `read` | reader threads and read-ahead |
+//! | `compact` | retention, compaction, checkpoints, file recycling |
+//! | `ship` | WAL chunks for upload, and rebuilding a log from them |
+//! | `recover` | crash recovery |
+//! | `started` | detects a log that does not match the catalog |
+//! | `migrate` | converts a format 3 log before it is opened |
+//! | `doctor` | offline inspection and repair |
+//! | `store` | public handles; starts and stops the threads |
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod compact;

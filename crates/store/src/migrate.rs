@@ -48,7 +48,7 @@ pub(crate) enum LogFormat {
     Committed,
 }
 
-/// What a migration does about messages that it cannot read.
+/// How a migration handles unreadable messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnDamage {
     /// Fail, and leave the old log as it is.

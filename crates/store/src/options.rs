@@ -1,4 +1,4 @@
-//! What a store is opened with, and what it tells about itself.
+//! The settings and statistics of the log.
 
 use crate::options::clock::{Clock, NoClock};
 use crate::options::flush_times::FlushTimes;
@@ -14,67 +14,69 @@ pub(crate) mod tuning;
 /// incarnation.
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
-    /// Directory of the journal; made if absent. One process at a time.
+    /// Directory of the log; created if missing. Only one process can use it at a time.
     pub dir: PathBuf,
-    /// This process start, as the catalog granted it; stamped on every journal file.
+    /// The broker's incarnation (process start counter), assigned by the catalog and written into
+    /// every journal file.
     pub incarnation: Incarnation,
-    /// Size at which a journal file is full, in bytes. A group that is larger than this still
-    /// goes into one file.
+    /// Size in bytes at which a journal file is full. A group commit is never split across files,
+    /// even if it is larger.
     pub file_bytes_max: u64,
-    /// Longest time that writes which are not alone wait for more to come with them, in
-    /// milliseconds. 0: those that come while a write or a sync is under way are the next group,
-    /// and none waits.
+    /// Linger time of a group commit in milliseconds: how long two or more queued writes wait for
+    /// others. A single write never waits. With 0, a group is whatever arrived during the previous
+    /// write or sync.
     pub flush_interval_ms: u64,
-    /// Most bytes that one write takes from the queue. A single larger frame still goes.
+    /// Maximum bytes in one group commit. A single larger frame is written on its own.
     pub flush_max_batch_bytes: usize,
-    /// Most appends waiting for the writer; further ones are refused as full.
+    /// Maximum number of queued writes; further ones fail with
+    /// [`AppendError::Full`](crate::AppendError::Full).
     pub queue_count_max: usize,
-    /// Most bytes waiting for the writer; further ones are refused as full. A frame needs room
-    /// for all of itself, so below [`FRAME_PAYLOAD_MAX`](crate::FRAME_PAYLOAD_MAX) this is also
-    /// the largest append.
+    /// Maximum bytes of queued writes; further ones are rejected. If this is below
+    /// [`FRAME_PAYLOAD_MAX`](crate::FRAME_PAYLOAD_MAX), it also limits the size of one append.
     pub queue_bytes_max: usize,
-    /// Most bytes of recent batches kept in memory, of all topics together. 0 keeps none.
+    /// Size in bytes of the cache of recent batches, shared by all topics. 0 disables it.
     pub cache_bytes_max: usize,
-    /// Most reads waiting for the reader thread; further ones are refused as busy.
+    /// Maximum number of queued disk reads; further ones are rejected as busy.
     pub read_queue_max: usize,
-    /// Longest time that what was acknowledged before a sync stays without one, in milliseconds:
-    /// what a power loss may take of `async` and `os_cache_flush` topics. No append waits for it.
-    /// 0 leaves it to the operating system.
+    /// Interval of the background fsync in milliseconds. It bounds what a power loss can erase of
+    /// `async` and `os_cache_flush` topics, and never blocks appends. 0 leaves syncing to the
+    /// operating system.
     pub sync_interval_ms: u64,
-    /// Bytes without a sync at which one begins beside the writing. What is acknowledged before it
-    /// is durable is kept in memory until then, and no append waits for it.
+    /// Amount of unsynced data in bytes that triggers a background fsync. Acknowledged data stays
+    /// in memory until it is synced.
     pub unsynced_bytes_max: u64,
-    /// Bytes that large batches may come with at once, on their way to the disk through the operating
-    /// system's cache; what lasts longer goes past it, while the disk is quick.
+    /// Size in bytes of a write burst that goes through the page cache. Beyond it, large batches
+    /// use direct I/O as long as the disk keeps up.
     pub burst_bytes_max: u64,
-    /// Batches are large from here on, in bytes.
+    /// Minimum average batch size in bytes for direct I/O.
     pub direct_batch_bytes_min: u64,
-    /// Full journal files that stay as they are, so that what is finished soon is never written
-    /// twice; older ones are compacted.
+    /// Number of recent full journal files that are not compacted, so that messages that are
+    /// acknowledged soon are never copied.
     pub journal_files_keep: usize,
-    /// Journal files at which the background compacts full ones as fast as it can; as long as there are
-    /// fewer, it gives way to those who write.
+    /// Number of journal files at which compaction runs at full speed. Below it, compaction is
+    /// throttled in favour of client writes.
     pub journal_files_max: usize,
-    /// Journal files that stay as they are because somebody still ships them. If there are more, or the disk is full,
-    /// they are sealed all the same: who ships takes a new [`Base`](crate::Base) then.
+    /// Maximum number of journal files that are kept unsealed until they are uploaded. Beyond it,
+    /// or on a full disk, they are sealed anyway and the uploader must take a new
+    /// [`LogSnapshot`](crate::LogSnapshot).
     pub journal_files_held_max: usize,
-    /// Journal files kept for reuse once nothing needs them and nobody writes: overwriting is cheaper.
-    /// Under load there may be more, up to `journal_files_max` together with those in use. 0: none.
+    /// Number of obsolete journal files kept for reuse while the log is idle, because overwriting a
+    /// file is cheaper than extending one. Under load, spares and journal files together may reach
+    /// `journal_files_max`. 0 disables reuse.
     pub spare_files_max: usize,
-    /// Most bytes of journal files that are compacted into one file.
+    /// Maximum live bytes of journal files that are merged into one compacted file.
     pub compacted_bytes_max: u64,
-    /// A full journal file whose frames have at least so many bytes on the average, and whose topics
-    /// have at least eight times as many of them, is not compacted until half of it is gone.
+    /// A journal file is not compacted until half of it is dead if its frames average at least this
+    /// many bytes and its extents at least eight times as many.
     pub large_frame_bytes_min: u64,
-    /// Whether compaction, checkpoints and retention run on a thread of their own. Without it they
-    /// run when [`Store::tend`](crate::Store::tend) is called.
+    /// Whether compaction, checkpoints and retention run on a maintenance thread. If not, they run
+    /// only in [`Store::run_maintenance`](crate::Store::run_maintenance).
     pub background: bool,
-    /// Where time comes from.
     pub clock: Arc<dyn Clock>,
 }
 
 impl StoreOptions {
-    /// The defaults, in `dir`, for process start `incarnation`.
+    /// Returns the default options for the log in `dir`.
     pub fn new(dir: impl Into<PathBuf>, incarnation: Incarnation) -> StoreOptions {
         StoreOptions {
             dir: dir.into(),
@@ -102,66 +104,67 @@ impl StoreOptions {
     }
 }
 
-/// How far opening a store has come; for a progress bar.
+/// Progress of journal replay while the log is being opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoveryProgress {
-    /// Journal files read to their end.
+    /// Number of journal files replayed so far.
     pub files: u64,
-    /// Journal files to read.
+    /// Number of journal files to replay.
     pub files_total: u64,
-    /// Bytes read.
+    /// Bytes replayed so far.
     pub bytes: u64,
-    /// Bytes to read; reserved but unwritten ones are skipped quickly.
+    /// Total bytes to replay, including preallocated space, which is skipped quickly.
     pub bytes_total: u64,
 }
 
-/// Counts since the store was opened, and sizes now. For metrics and tests.
+/// Statistics of the log: counters since it was opened, and current sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StoreStats {
-    /// Topics with a state in memory.
+    /// Number of topics that have state in memory.
     pub topics: u64,
-    /// Topics that damage has stopped.
+    /// Number of topics that are stopped because of damage.
     pub topics_damaged: u64,
-    /// Journal files: the one that is written, and full ones that are to be compacted or too new for it.
+    /// Number of journal files: the active one, and full ones that await compaction or are too
+    /// recent for it.
     pub files: u64,
-    /// Segments: files with older messages, compacted or as good as they are.
+    /// Number of segments: compacted files, and sealed journal files that need no compaction.
     pub segments: u64,
-    /// Bytes of messages that topics have in sealed files.
+    /// Bytes of live messages in sealed files.
     pub segment_bytes: u64,
-    /// Number of the newest checkpoint.
+    /// Id of the newest checkpoint.
     pub checkpoint: u64,
-    /// Passes of background work that failed, in part or as a whole.
+    /// Number of maintenance passes that failed fully or partly.
     pub tend_failures: u64,
-    /// Frames written: appends, progress and deleted topics.
+    /// Number of frames written: appends, progress records and tombstones.
     pub frames: u64,
     /// Bytes of frames written.
     pub bytes: u64,
-    /// Groups written, each with one vectored write.
+    /// Number of group commits, each of which is one vectored write.
     pub groups: u64,
-    /// Data syncs made for `fsync_batch`.
+    /// Number of fsyncs performed for writes in `fsync_batch` mode.
     pub syncs: u64,
-    /// Groups, or the synced part of groups, that failed.
+    /// Number of group commits that failed fully or partly.
     pub failures: u64,
-    /// Appends refused because the queue was full.
+    /// Number of writes rejected because the queue was full.
     pub refused: u64,
-    /// Appends waiting for the writer now.
+    /// Number of commands currently queued for the writer.
     pub queued: u64,
-    /// Bytes waiting for the writer now.
+    /// Bytes currently queued for the writer.
     pub queued_bytes: u64,
-    /// Bytes of recent batches in memory now.
+    /// Bytes currently in the cache of recent batches.
     pub cache_bytes: u64,
-    /// Reads answered from memory.
+    /// Number of reads served from memory.
     pub reads_cached: u64,
-    /// Reads given to the reader thread.
+    /// Number of reads passed to the reader threads.
     pub reads_disk: u64,
-    /// Journal files begun after the first.
+    /// Number of times that the journal rolled to a new file.
     pub rotations: u64,
-    /// Journal files that were sealed.
+    /// Number of journal files sealed.
     pub files_sealed: u64,
-    /// Files made by compaction.
+    /// Number of files written by compaction.
     pub files_compacted: u64,
-    /// Files removed because nobody needs their messages any more.
+    /// Number of obsolete files deleted.
     pub files_removed: u64,
-    /// How long groups took to be written and, where asked for, synced.
+    /// Latency histogram of group commits, including the fsync if there was one.
     pub flushes: FlushTimes,
 }

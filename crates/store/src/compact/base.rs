@@ -1,6 +1,7 @@
-//! What a log consists of at one moment, beside its journal: a checkpoint, and the files that it names.
+//! Snapshots of the log for upload: a checkpoint and the sealed segments that it lists, without the
+//! journal.
 //!
-//! Law: as long as somebody holds a base, its files can be read, whatever has become of their names.
+//! A snapshot keeps its files open, so they stay readable even if compaction deletes them.
 
 use super::Compactor;
 use super::checkpoint::encode;
@@ -16,65 +17,65 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Where the checksum of a file's header and of its footer stands: 8 bytes from its begin, and from 64 before its end.
+/// Byte offset of the checksum within a file's 64-byte header, and within its 64-byte footer.
 const SUM_AT: u64 = 8;
 const END_LEN: u64 = 64;
 
-/// Takes bases of an open store.
+/// Takes [`LogSnapshot`]s of an open log.
 pub struct Bases(pub(crate) Arc<Mutex<Compactor>>);
 
-/// A checkpoint with the files that it names.
+/// A checkpoint together with open handles to the sealed segments that it lists.
 pub struct Base {
     shared: Arc<Shared>,
-    /// The checkpoint, as it stands in its file.
+    /// The encoded checkpoint.
     pub checkpoint: Vec<u8>,
-    /// Log sequence number of the first frame that is not in these files.
+    /// Log sequence number of the first frame that is not in the snapshot's segments.
     pub lsn: u64,
-    /// The checkpoint may speak of frames below this log sequence number: it is of use only together with them.
+    /// The checkpoint may reflect journal frames below this log sequence number, so restoring the
+    /// snapshot requires the journal up to here.
     pub end: u64,
-    /// The sealed files.
     pub files: Vec<BaseFile>,
-    /// By the number of each file that has messages, when the newest of them was written.
+    /// Maps the number of each segment that has messages to the timestamp of its newest message.
     pub newest: BTreeMap<u64, WallMs>,
 }
 
-/// A sealed file of a [`Base`].
+/// A sealed segment file of a [`LogSnapshot`].
 #[derive(Clone)]
 pub struct BaseFile {
-    /// Its number, by which the checkpoint names it.
+    /// The file number by which the checkpoint refers to this segment.
     pub number: u64,
-    /// Where it is.
     pub path: PathBuf,
-    /// Tells what it has from what any other file of that number had or will have.
+    /// The header and footer checksums combined. Distinguishes this file from any other that has
+    /// the same number.
     pub sum: u64,
-    /// Bytes of it.
+    /// File size in bytes.
     pub len: u64,
     file: Arc<dyn DiskFile>,
 }
 
 impl BaseFile {
-    /// Whether another log has written it.
+    /// Returns whether the segment was adopted from another broker's log.
     pub fn is_inherited(&self) -> bool {
         is_inherited(self.number)
     }
 
-    /// `len` bytes from `at` on, fewer only at the end.
+    /// Reads `len` bytes at byte offset `at`; returns fewer only at the end of the file.
     ///
     /// # Errors
-    /// As the disk says.
+    /// Returns the I/O error of the read.
     pub fn read(&self, at: u64, len: usize) -> io::Result<Vec<u8>> {
         read_new_available(&*self.file, at, len)
     }
 }
 
 impl Bases {
-    /// Writes a checkpoint of what there is now, and holds on to its files. It waits for the background work that is
-    /// under way.
+    /// Writes a checkpoint and opens the segments that it lists. Blocks until running maintenance
+    /// has finished.
     ///
     /// # Errors
-    /// [`TendError`]: the disk refused.
+    /// Returns [`MaintenanceError`] if a disk operation fails.
     pub fn take(&self) -> Result<Base, TendError> {
-        // Under this lock no file goes.
+        // No file is deleted while this lock is held.
         let mut compactor = self.0.lock();
         let checkpoint = compactor.checkpoint()?;
         let shared = Arc::clone(&compactor.shared);
@@ -113,7 +114,7 @@ impl Drop for Base {
     fn drop(&mut self) {
         let mut lent = self.shared.lent.lock();
         for file in &self.files {
-            // The base of a shipping that has ended may outlive the taking of the next one's.
+            // Remove only one entry: a newer snapshot may have pinned the same file.
             if let Some(at) = lent.iter().rposition(|number| *number == file.number) {
                 lent.swap_remove(at);
             }
@@ -123,6 +124,6 @@ impl Drop for Base {
 
 impl fmt::Debug for Base {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Base").field("lsn", &self.lsn).field("files", &self.files.len()).finish()
+        f.debug_struct("LogSnapshot").field("lsn", &self.lsn).field("files", &self.files.len()).finish()
     }
 }

@@ -1,10 +1,9 @@
-//! The checkpoint: what the log knows of all topics beside the messages themselves, so that
-//! journal files before it can go and a restart need not read them.
+//! Reads and writes the checkpoint, which holds the state of all topics except their messages. It
+//! lets older journal files be deleted and bounds the replay at startup.
 //!
-//! There are two copies of it, `checkpoint.1` and `checkpoint.2`. Journal files are released only
-//! once both are durable. The layout is in `docs/formats/checkpoint.md`; a golden file pins it.
-//!
-//! Law: a checkpoint that is needed and cannot be read is never guessed at; opening is refused.
+//! There are two copies, `checkpoint.1` and `checkpoint.2`; journal files are deleted only after
+//! both are durable. If a required checkpoint is unreadable, opening the log fails.
+//! `docs/formats/checkpoint.md` has the layout.
 
 mod codec;
 
@@ -19,32 +18,32 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use codec::{decode, encode};
 
-/// Format version that this code writes and reads.
+/// Checkpoint format version that this release reads and writes.
 pub const CHECKPOINT_VERSION: u32 = 4;
-/// What the room kept for checkpoints is a multiple of, in bytes.
+/// The disk space reserved for checkpoints is rounded up to a multiple of this many bytes.
 const RESERVE_STEP: u64 = 4 << 10;
-/// Copies of each checkpoint.
+/// Number of copies that are written of each checkpoint.
 pub(crate) const COPIES: u32 = 2;
 
-/// Everything a checkpoint says.
+/// The decoded contents of a checkpoint file.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Checkpoint {
-    /// Its number: later ones have higher numbers; the first is 1.
+    /// Checkpoint id; starts at 1 and increases.
     pub id: u64,
-    /// Process start that wrote it.
+    /// Incarnation (process start counter) of the broker that wrote the checkpoint.
     pub incarnation: u32,
-    /// First journal file that is not sealed.
+    /// Sequence number of the first journal file that is not sealed.
     pub journal_from: u64,
-    /// Log sequence number of that file's first frame.
+    /// Log sequence number of the first frame of journal file `journal_from`.
     pub journal_lsn: u64,
-    /// Sealed files that are needed, each with the bytes of messages that it had then.
+    /// Maps each segment that is in use to the message bytes it held when it was sealed.
     pub files: BTreeMap<u64, u64>,
-    /// What is known of all topics.
     pub topics: Directory,
 }
 
 impl Checkpoint {
-    /// Files that topics have something in, and those that stopped one.
+    /// Returns the numbers of the files that must be kept: those with live messages, and those in
+    /// which a topic's damage was found.
     pub(crate) fn needed(&self) -> BTreeSet<u64> {
         let mut needed = BTreeSet::new();
         for point in self.topics.values() {
@@ -56,22 +55,23 @@ impl Checkpoint {
     }
 }
 
-/// Path of copy `copy`, counted from 0.
+/// Returns the path of checkpoint copy `copy`, counted from 0.
 pub(crate) fn path(dir: &Path, copy: u32) -> PathBuf {
     dir.join(format!("checkpoint.{}", copy + 1))
 }
 
-/// Path of copy `copy` while it is written.
+/// Returns the temporary path under which checkpoint copy `copy` is written.
 pub(crate) fn new_path(dir: &Path, copy: u32) -> PathBuf {
     path(dir, copy).with_added_extension("new")
 }
 
-/// Path of the file that keeps room for both copies on a full disk.
+/// Returns the path of the file that reserves space for writing a checkpoint on a full disk.
 pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
     dir.join("checkpoint.reserve")
 }
 
-/// As [`store`]; where there is no room, that which is kept for it is given back first.
+/// Writes a checkpoint like [`store`]. If the disk is full, deletes the reserve file and retries
+/// once.
 pub(crate) fn store_tight(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io::Result<u64> {
     store(disk, dir, checkpoint).or_else(|error| {
         if !is_full(&error) {
@@ -82,10 +82,10 @@ pub(crate) fn store_tight(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) 
     })
 }
 
-/// Keeps room for both copies of a checkpoint of `bytes`, if there is so much.
+/// Reserves disk space for both copies of a checkpoint of `bytes`. Best effort.
 pub(crate) fn keep_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) {
     let path = reserve_path(dir);
-    // Twice, and as much again as it may grow.
+    // Two copies, each allowed to double in size.
     let wanted = (4 * bytes).max(1).next_multiple_of(RESERVE_STEP);
     let len = disk.open(&path).and_then(|file| file.len()).unwrap_or(0);
     if len >= wanted / 2 {
@@ -93,12 +93,12 @@ pub(crate) fn keep_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) {
     }
     let _ = disk.remove(&path);
     if let Err(error) = disk.create(&path).and_then(|file| file.preallocate(wanted)) {
-        tracing::debug!(%error, "cannot keep room for a checkpoint");
+        tracing::debug!(%error, "failed to reserve disk space for the checkpoint");
         let _ = disk.remove(&path);
     }
 }
 
-/// Writes both copies; they are durable when this returns. Returns the bytes of one.
+/// Writes and syncs both copies of the checkpoint. Returns the size of one copy in bytes.
 pub(crate) fn store(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io::Result<u64> {
     let bytes = encode(checkpoint);
     for copy in 0..COPIES {
@@ -108,18 +108,18 @@ pub(crate) fn store(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io:
     Ok(bytes.len() as u64)
 }
 
-/// What there is of checkpoints.
+/// The result of reading both checkpoint copies.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
-    /// The newest one, if any copy holds.
+    /// The newest valid checkpoint, if either copy is valid.
     pub newest: Option<Checkpoint>,
-    /// Number of the checkpoint that either copy has at least; 0 if only one copy holds.
+    /// The lower checkpoint id of the two copies; 0 unless both are valid.
     pub safe_id: u64,
-    /// A copy that does not hold.
+    /// Path of a corrupt copy, if there is one.
     pub damaged: Option<PathBuf>,
 }
 
-/// Reads both copies.
+/// Reads and validates both checkpoint copies.
 pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Copies, OpenError> {
     let mut copies = Copies::default();
     let mut ids = [0; COPIES as usize];
@@ -141,7 +141,7 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Copies, OpenError> {
                 return Err(OpenError::Version { path, version, supported: CHECKPOINT_VERSION });
             }
             _ => {
-                tracing::warn!(path = %path.display(), "a checkpoint is damaged; using its copy");
+                tracing::warn!(path = %path.display(), "a checkpoint file is damaged; using the other copy");
                 copies.damaged = Some(path);
             }
         }

@@ -1,64 +1,60 @@
-//! Which sealed files are compacted, and which of them together.
+//! Compaction planning: a pure function that chooses which sealed segments to merge.
 //!
-//! Messages that stay are copied once, into files that are sorted by topic; where those have little of
-//! each topic, eight of them become one, then eight of those, until reading a topic's history takes few
-//! reads. Large messages lie well where they are.
-//!
-//! What this leaves to others: what topics keep, the copying, and files that nothing needs: they go
-//! without being read.
-//!
-//! Law: numbers in, a decision out; what is done is never done again, but to get room back.
+//! Retained messages are copied once into files sorted by topic. If those files hold little of each
+//! topic, eight of one level are merged into one of the next, until reading a topic's history takes
+//! few I/Os. Segments of large messages are left in place. Any other rewrite happens only to
+//! reclaim space.
 
 use crate::format::header::{LEVEL_MAX, is_journal, level_and_count};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many files of one level become one of the next.
+/// Number of files of one compaction level that are merged into one of the next level.
 const MERGE: usize = 8;
-/// Of a file less than one of so many parts is not worth its room.
+/// A segment is rewritten to reclaim space when less than 1/n of its messages are live.
 const THIN_SHARE: u64 = 2;
-/// An extent is large if it could have so many large frames.
+/// An extent counts as large if it is at least this many times the large-frame threshold.
 const LARGE_EXTENT_FRAMES: u64 = 8;
 
-/// How much of a sealed file is of use.
+/// How much of a sealed segment is still live; the input of compaction planning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct FileUse {
-    /// Number of the file.
     pub file: u64,
-    /// Bytes of messages that it had when it was sealed.
+    /// Message bytes that the segment held when it was sealed.
     pub written: u64,
-    /// Bytes of messages that are kept.
+    /// Message bytes that retention still keeps.
     pub live: u64,
-    /// Frames that have them.
+    /// Number of frames with live messages.
     pub frames: u64,
-    /// Extents that have them.
+    /// Number of extents with live messages.
     pub extents: u64,
-    /// An extent has no index, so that reading in its middle takes long.
+    /// Whether an extent in the segment lacks its index, which makes seeking slow.
     pub is_bare: bool,
-    /// It stays whatever it has: it is damaged.
+    /// Whether the segment must not be compacted because it, or a topic in it, is damaged.
     pub stays: bool,
 }
 
-/// What the decision depends on beside the files.
+/// Settings and disk state that compaction planning depends on.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rules {
-    /// Journal files from here on stay as they are: the newest full ones.
+    /// Journal files from this sequence number on are too recent to compact.
     pub keep_from: u64,
-    /// Frames are large from here on, in bytes.
+    /// Size in bytes from which a frame counts as large.
     pub large_frame: u64,
-    /// Most bytes of journal files that are compacted into one file.
+    /// Maximum live bytes of journal files that are merged into one compacted file.
     pub group_max: u64,
-    /// Whether the disk is full: then only what gives room back is done, the most of it first.
+    /// Whether the disk is full. If so, only compactions that free space are planned, the largest
+    /// gain first.
     pub is_full: bool,
 }
 
-/// Files that become one.
+/// A set of segments to merge into one compacted file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Group {
     pub files: BTreeSet<u64>,
-    /// How often the messages of the new file were compacted then.
+    /// Compaction level of the output file.
     pub level: u8,
-    /// About how many bytes it will have.
+    /// Estimated size of the output file in bytes.
     pub bytes: u64,
 }
 
@@ -67,7 +63,7 @@ impl FileUse {
         self.live < self.written / THIN_SHARE
     }
 
-    /// Whether its extents are of `bytes` or more on the average.
+    /// Returns whether the segment's average extent size is at least `bytes`.
     fn has_extents_of(&self, bytes: u64) -> bool {
         self.live >= self.extents.saturating_mul(bytes)
     }
@@ -83,8 +79,8 @@ impl FileUse {
     }
 }
 
-/// What to do with `files`, which are in order of their numbers; and the journal files among them that
-/// wait for it, or are too new.
+/// Plans compaction for `files`, which must be sorted by file number. Returns the groups to merge,
+/// and the journal files that await compaction or are too recent for it.
 pub(super) fn decide(files: &[FileUse], rules: &Rules) -> (Vec<Group>, BTreeSet<u64>) {
     let used = files.iter().filter(|file| file.extents > 0);
     let (journal, compacted): (Vec<&FileUse>, Vec<&FileUse>) =
@@ -140,7 +136,8 @@ mod tests {
     const RULES: Rules =
         Rules { keep_from: 0, large_frame: 32 << 10, group_max: 128 * MIB, is_full: false };
 
-    /// A full journal file of 64 MiB, of which so many are kept, in so many extents of such frames.
+    /// Returns a full 64 MiB journal file with `live` MiB retained in `extents` extents, in frames
+    /// of `frame` bytes.
     fn journal(file: u64, live: u64, extents: u64, frame: u64) -> FileUse {
         let (live, written) = (live * MIB, 64 * MIB);
         FileUse { file, written, live, frames: live / frame, extents, ..FileUse::default() }
@@ -151,11 +148,11 @@ mod tests {
         FileUse { written: live * MIB, ..journal(file, live, extents, 1000) }
     }
 
-    /// Files of each group, and its level.
+    /// The expected input files and output level of each compaction group.
     type Expected<'a> = &'a [(&'a [u64], u8)];
 
     fn groups(files: &[FileUse], rules: &Rules) -> Vec<(Vec<u64>, u8)> {
-        // The newest two stay.
+        // The newest two journal files are not compacted.
         let newest = files.iter().map(|file| file.file).filter(|file| is_journal(*file)).max();
         let keep_from =
             if rules.is_full { u64::MAX } else { newest.unwrap_or(0).saturating_sub(1) };
@@ -178,7 +175,7 @@ mod tests {
             ),
             ("large ones stay", &[large(1, 60), small(2), small(3)], &[]),
             ("until half is gone", &[large(1, 31), small(2), small(3)], &[(&[1], 1)]),
-            ("what nobody needs is not read", &[none, small(8), small(9)], &[]),
+            ("a file without live messages is not read", &[none, small(8), small(9)], &[]),
             (
                 "large messages of a thousand topics are sorted",
                 &[journal(1, 60, 1000, 60_000), small(2), small(3)],

@@ -1,9 +1,10 @@
-//! Topics begin with the sealed files that they have in another log, without a byte of those being read.
+//! Adopts the sealed segments of topics from another broker's log without reading their messages.
 //!
-//! The files get numbers of this log, and are its own from then on: what else they have goes when they are compacted. What this
-//! leaves to others: bringing them here, and copying what the other log has not sealed.
+//! The files get numbers in this log; compaction later drops the data of other topics in them. The
+//! caller transfers the files and copies the messages that are not sealed.
 //!
-//! Law: a topic has all its inherited files or none, and a checkpoint names them before any frame builds on them.
+//! Invariant: a topic adopts all its segments or none, and a checkpoint lists them before any frame
+//! depends on them.
 
 use super::base::{BaseFile, open};
 use super::{Compactor, flush};
@@ -17,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 impl Compactor {
-    /// See [`Store::inherit`](crate::Store::inherit); `topics` are each in `former`, and here.
+    /// Implements [`Store::adopt_segments`](crate::Store::adopt_segments). Each pair in `topics` is
+    /// a topic in `former` and its counterpart in this log.
     pub(crate) fn inherit(
         &mut self,
         former: &Compactor,
@@ -37,9 +39,9 @@ impl Compactor {
         });
         let files: io::Result<Vec<_>> = files.collect();
         let dir = self.shared.options.dir.clone();
-        let failed = |error| TendError::io("take over the files of another log into", &dir, &error);
+        let failed = |error| TendError::io("adopt the segments of another log into", &dir, &error);
         let files = files.map_err(failed)?;
-        // From now on the next checkpoint removes those that no topic has.
+        // Register the files first, so that after a failure the next checkpoint deletes them.
         let written =
             |there: &BaseFile| former.sealed.get(&there.number).copied().unwrap_or(there.len);
         self.sealed.extend(files.iter().map(|(there, here)| (here.number, written(there))));
@@ -65,8 +67,9 @@ impl Compactor {
 }
 
 impl TopicState {
-    /// Bytes that another log can inherit. A branch that shares frames which are not sealed has none: their copies would be its
-    /// own, where its lineage says otherwise.
+    /// Returns the bytes in sealed segments that another log can adopt. Returns 0 for a branch that
+    /// shares unsealed frames with its source: copies of those would carry the branch's topic id,
+    /// contradicting its lineage.
     pub(crate) fn heritable_bytes(&self) -> u64 {
         let is_sealed = self.lineage.shares().all(|(.., end)| end <= self.sealed);
         let extents = self.extents.iter().filter(|_| is_sealed && self.damage.is_none());

@@ -1,6 +1,7 @@
-//! What a topic keeps, by what is known of it at one moment.
+//! Evaluates which offsets of a topic retention keeps at one point in time.
 //!
-//! Law: nothing goes before it is known what the topic keeps and which subscriptions there are.
+//! Invariant: nothing is deleted until the topic's retention policy and its subscriptions are
+//! known.
 
 use super::trim::{Finished, Span, is_done, is_sparse, keep_from};
 use crate::format::extent::{Batch, Extent};
@@ -9,18 +10,19 @@ use danube_core::delivery::Progress;
 use danube_core::small_map::SmallMap;
 use danube_core::{Retention, WallMs};
 
-/// What a topic keeps.
+/// The offsets of one topic that retention keeps at one point in time.
 pub(super) struct Kept {
-    /// Offset below which everything goes, by age and size or because it was purged.
+    /// All offsets below this one are dropped because of age, size or a purge.
     keep_from: u64,
     retention: Retention,
     finished: Finished,
-    /// Whether anything may be left out at all.
+    /// Whether any message may be dropped. False until the policy and subscriptions are known, and
+    /// for a damaged topic.
     trims: bool,
 }
 
 impl Kept {
-    /// By the `state` of a topic.
+    /// Evaluates the topic's retention policy at time `now`.
     pub(super) fn of(state: &TopicState, now: WallMs) -> Kept {
         let trims =
             state.retention.is_some() && state.subscriptions.is_some() && state.damage.is_none();
@@ -31,24 +33,24 @@ impl Kept {
         Kept { keep_from, retention, finished, trims }
     }
 
-    /// Whether nothing of `extent` is kept.
+    /// Returns whether all messages of `extent` can be dropped.
     pub(super) fn lets_go(&self, extent: &Extent) -> bool {
         let is_done = || is_done(&self.retention, &Span::of(extent), &self.finished);
         extent.end <= self.keep_from || (self.trims && is_done())
     }
 
-    /// Whether so little of `extent` is kept that it is worth writing it again.
+    /// Returns whether so few messages of `extent` are retained that rewriting it is worthwhile.
     pub(super) fn is_sparse(&self, extent: &Extent) -> bool {
         self.trims && is_sparse(&self.retention, &Span::of(extent), extent.records, &self.finished)
     }
 
-    /// The first offset from `offset` on that is kept.
+    /// Returns the first retained offset at or after `offset`.
     pub(super) fn next(&self, offset: u64) -> u64 {
         let offset = offset.max(self.keep_from);
         if self.drops_finished() { self.finished.next_unfinished(offset) } else { offset }
     }
 
-    /// Where the run of kept offsets that begins at `offset` ends, at most at `end`.
+    /// Returns the end of the run of retained offsets that starts at `offset`, capped at `end`.
     pub(super) fn until(&self, offset: u64, end: u64) -> u64 {
         if !self.drops_finished() {
             return end;
@@ -66,7 +68,8 @@ fn progress(state: &TopicState) -> Vec<Progress> {
     known.map(|(id, start)| state.subscription(*id, *start)).collect()
 }
 
-/// All that a topic has: its extents, then what each journal file has of it.
+/// Returns the topic's units of retention, oldest first: its extents, then its data in each
+/// unsealed journal file.
 fn spans(state: &TopicState) -> Vec<Span> {
     let mut spans: Vec<Span> = state.extents.iter().map(Span::of).collect();
     let mut file = None;
@@ -85,8 +88,8 @@ fn spans(state: &TopicState) -> Vec<Span> {
     spans
 }
 
-/// Bytes of messages that `topic` has in journal file `file`, and how many of those may go as soon
-/// as the file is full.
+/// Returns the message bytes of `topic` in journal file `file`, and how many of them are
+/// acknowledged and can be dropped once the file is sealed.
 pub(super) fn finished_in(topic: &Topic, file: u64) -> (u64, u64) {
     let state = topic.state.lock();
     let drops = state.retention.is_some_and(|retention| retention.drop_finished)

@@ -1,11 +1,9 @@
-//! How fast the background copies: at once while nobody writes; else a little at a time, as the syncs of
-//! others wait for it, with rests between. They are so long that it gets on faster than others write,
-//! get shorter when much has piled up, and end where that is as much as may be.
+//! Throttles background copying so that it does not delay the journal's fsyncs.
 //!
-//! What waits longer is copied less: more of it is finished by then.
-//!
-//! Law: rests delay the background only. They end when the store closes, and there are none where
-//! somebody waits for a pass, or for room on the disk.
+//! While clients write, compaction copies in small steps with sleeps between them, slightly faster
+//! than data arrives. Delay also reduces the work, because more messages are acknowledged by then.
+//! The sleeps shrink to zero as the backlog grows. There are none if the log is idle or closing,
+//! the disk is full, or there is no maintenance thread.
 
 use crate::error::{AppendError, TendError};
 use crate::shared::{Command, Shared};
@@ -14,44 +12,46 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Fewest bytes that are copied between two rests.
+/// Minimum bytes copied between two throttling sleeps.
 const UNIT_MIN: u64 = 64 << 10;
-/// Most bytes that are: what a sync of the journal may have to wait for.
+/// Maximum bytes copied between two throttling sleeps. Bounds what a journal fsync may queue
+/// behind.
 const UNIT_MAX: u64 = 128 << 10;
-/// The shortest rest while little has piled up, in microseconds; copying the most takes a tenth of that.
+/// Shortest throttling sleep while the compaction backlog is small, in microseconds. Copying the
+/// largest step takes about a tenth of this.
 const REST_US_MIN: u64 = 2_000;
-/// The longest rest, in microseconds.
+/// Longest throttling sleep, in microseconds.
 const REST_US_MAX: u64 = 20_000;
-/// So many times what others write is copied meanwhile, as far as that is between the least and the most.
+/// Target ratio of the compaction rate to the client write rate.
 const LEAD: u64 = 2;
-/// Frames in the journal at which there are no rests any more: each of messages has its place in
-/// memory.
+/// Number of unsealed journal frames at which throttling stops, because each message frame has an
+/// index entry in memory.
 const FRAMES_MAX: u64 = 1 << 20;
 
-/// Where the background is between two rests, and what cannot wait until it has done.
+/// Rate limiter for background copying. Also triggers the periodic journal sync, which cannot wait
+/// for a long compaction to end.
 pub(super) struct Pace {
     shared: Arc<Shared>,
-    /// When everything was made durable last.
+    /// Time of the last periodic sync, in monotonic milliseconds.
     synced_at: u64,
     beat: Beat,
-    /// Bytes copied since the last rest.
+    /// Bytes copied since the last sleep.
     copied: u64,
-    /// Bytes that were written to the journal when it was looked at last.
+    /// The journal's byte count when it was last sampled.
     seen: u64,
 }
 
 impl Pace {
-    /// Before anything is copied.
     pub(super) fn new(shared: Arc<Shared>) -> Pace {
         Pace { shared, synced_at: 0, beat: Beat::FASTEST, copied: 0, seen: 0 }
     }
 
-    /// Bytes that are better not exceeded by what is written at once.
+    /// Returns the recommended maximum size of one background write, in bytes.
     pub(super) fn unit(&self) -> u64 {
         self.beat.unit
     }
 
-    /// Notes that `bytes` were copied, and rests if it is time.
+    /// Records that `bytes` were copied, and sleeps if a full step has been copied.
     pub(super) fn copied(&mut self, bytes: u64) {
         self.copied += bytes;
         if self.copied < self.beat.unit {
@@ -59,8 +59,8 @@ impl Pace {
         }
         self.copied = 0;
         if let Err(error) = self.sync_if_due() {
-            // The round's own end meets it again, and says so.
-            tracing::debug!(%error, "cannot make the journal durable");
+            // The next maintenance round hits the same error and reports it.
+            tracing::debug!(%error, "periodic journal sync failed");
         }
         let Shared { options, counters, disk_full, wake, .. } = &*self.shared;
         let written = counters.bytes.load(Relaxed);
@@ -73,7 +73,8 @@ impl Pace {
         }
     }
 
-    /// Bounds the time that what was acknowledged before a sync stays without one.
+    /// Syncs the journal if the sync interval has elapsed. This bounds how long acknowledged writes
+    /// stay unsynced.
     pub(super) fn sync_if_due(&mut self) -> Result<(), TendError> {
         let options = &self.shared.options;
         let now = options.clock.tick().0;
@@ -82,7 +83,7 @@ impl Pace {
             self.synced_at = now;
             if self.shared.unsynced.load(Acquire) {
                 match options.background {
-                    // No append waits for it.
+                    // Sync in the background, so that no append blocks.
                     true => drop(self.shared.commands.push_always(Command::SyncSoon)),
                     false => drop(flush(&self.shared)?),
                 }
@@ -103,38 +104,37 @@ impl Pace {
     }
 }
 
-/// Makes the journal durable; returns the number of its next frame.
+/// Syncs the journal, blocking until it is durable. Returns the next log sequence number.
 pub(crate) fn flush(shared: &Shared) -> Result<u64, TendError> {
     let (tell, answer) = mpsc::sync_channel(1);
     let done = Box::new(move |outcome| {
         let _ = tell.send(outcome);
     });
-    // A queue that nobody works off any more gives it back, and it goes.
+    // If the writer has exited, the command is dropped and `recv` fails.
     drop(shared.commands.push_always(Command::Sync(done)));
     let outcome = answer.recv().unwrap_or(Err(AppendError::Closed));
     outcome.map_err(TendError::Journal)
 }
 
-/// How much is copied, and how long the rest after it is.
+/// One throttling step: how much to copy and how long to sleep afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Beat {
-    /// Bytes.
+    /// Bytes to copy.
     unit: u64,
-    /// Microseconds.
     rest_us: u64,
 }
 
 impl Beat {
-    /// As far as there are rests at all.
+    /// The fastest rate that is used while the backlog is small.
     const FASTEST: Beat = Beat { unit: UNIT_MAX, rest_us: REST_US_MIN };
 
-    /// The next one, where others wrote `came` bytes in this one, and a rest of `rest_us_max` is the
-    /// longest.
+    /// Computes the next step from the bytes that clients wrote during this one. The sleep does not
+    /// exceed `sleep_us_max`.
     fn next(self, came: u64, rest_us_max: u64) -> Beat {
         if rest_us_max < REST_US_MIN {
             return Beat { unit: UNIT_MAX, rest_us: rest_us_max };
         }
-        // In the shortest rest; copying itself takes little of the time.
+        // Bytes to copy per shortest sleep. The time that copying takes is negligible.
         let due = came.saturating_mul(LEAD * REST_US_MIN) / self.rest_us.max(1);
         let unit = due.clamp(UNIT_MIN, UNIT_MAX);
         let rest_us = (REST_US_MIN * unit / due.max(1)).clamp(REST_US_MIN, rest_us_max);
@@ -142,9 +142,9 @@ impl Beat {
     }
 }
 
-/// The longest rest where there are so many journal files, of at most `files_max`, with so many frames:
-/// as long as may be until half of the most are there, then less and less. So what one burst has left
-/// disturbs the next one little.
+/// Returns the longest throttling sleep for a backlog of `files` journal files and `frames` frames.
+/// It stays at the maximum up to half of either limit and then falls to zero, so that cleaning up
+/// after one burst disturbs the next as little as possible.
 fn rest_us_max(files: u64, frames: u64, files_max: u64) -> u64 {
     let left = |there: u64, most: u64| {
         let (left, most) = (most.saturating_sub(there), most.max(1));
@@ -183,8 +183,8 @@ mod tests {
 
     #[test]
     fn it_gets_on_faster_than_others_write_and_disturbs_them_no_more_than_that_takes() {
-        // Others write so many KiB in each millisecond; after some time it is at a unit of so many KiB
-        // and a rest of so many microseconds.
+        // Columns: client write rate in KiB/ms, expected step in KiB, expected sleep in
+        // microseconds.
         let table = [
             (0, 64, 20_000),
             (2, 64, 16_000),

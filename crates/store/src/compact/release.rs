@@ -1,7 +1,7 @@
-//! A checkpoint, and the files that it makes needless.
+//! Writes a checkpoint and releases the files that it makes obsolete.
 //!
-//! Law: a file goes only once a durable checkpoint does without it, and is used again only once its
-//! former name is gone for good.
+//! Invariant: a file is deleted only after a checkpoint that does not list it is durable, and is
+//! recycled only after its rename is durable.
 
 use super::pace::flush;
 use super::{Compactor, remove};
@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Compactor {
-    /// Says what there is now, then gives back what is needed no more.
+    /// Writes a checkpoint of the current state, then deletes or recycles the files that it no
+    /// longer lists.
     pub(super) fn checkpoint(&mut self) -> Result<Checkpoint, TendError> {
         let Shared { disk, options, counters, files, .. } = &*self.shared;
         let from = self.sealed_below;
@@ -24,9 +25,9 @@ impl Compactor {
             Some((topic.id, point))
         });
         let topics: Directory = points.collect();
-        // Nothing in it may be ahead of what a power loss leaves of the journal.
+        // Sync first: the checkpoint must not be ahead of the journal that survives a power loss.
         let next_lsn = flush(&self.shared)?;
-        // A file that is not begun by now begins with that number, and one that was has its own.
+        // If journal file `from` does not exist yet, it will start at `next_lsn`.
         let journal_lsn = files.lock().get(&from).copied().unwrap_or(next_lsn);
         self.checkpoint += 1;
         let mut checkpoint = Checkpoint {
@@ -59,7 +60,7 @@ impl Compactor {
         Ok(checkpoint)
     }
 
-    /// Gives files back, or keeps them for another life.
+    /// Deletes obsolete files, or keeps them as spare journal files.
     fn release(&mut self, needless: Vec<u64>) {
         if needless.is_empty() {
             return;
@@ -75,11 +76,12 @@ impl Compactor {
                 None => remove(&self.shared, vec![path]),
             }
         }
-        // A file that is written again must not get its old name back from a power loss.
+        // Sync the rename first: a recycled file must not reappear under its old name after a power
+        // loss.
         let Shared { disk, options, spares, .. } = &*self.shared;
         match disk.sync_dir(&options.dir) {
             Ok(()) => spares.lock().extend(spared),
-            Err(error) => tracing::warn!(%error, "journal files are not used again for now"),
+            Err(error) => tracing::warn!(%error, "failed to sync the log directory; not recycling these journal files"),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Copying what is kept of some files into one, sorted by topic.
+//! Compaction: copies the retained messages of several segments into one file, sorted by topic.
 //!
-//! Law: what is copied has its checksums checked; what is damaged stops its topic and stays where it
-//! is. A topic has its old extents until the new file is durable under its name.
+//! Checksums are verified while copying; a damaged topic is stopped and its data stays in place. A
+//! topic keeps its old extents until the new file is durable under its final name.
 
 use super::Compactor;
 use super::decide::Group;
@@ -21,7 +21,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Extents of a topic, one after the other, and the place of what becomes of them in the new file.
+/// Consecutive extents of a topic, and the index of the extent that replaces them in the compacted
+/// file.
 struct Swap {
     topic: Arc<Topic>,
     from: Vec<Extent>,
@@ -29,7 +30,7 @@ struct Swap {
 }
 
 impl Compactor {
-    /// Makes one file of those in `group`.
+    /// Merges the segments of `group` into one compacted file.
     pub(super) fn rewrite(&mut self, group: &Group, now: WallMs) -> Result<(), TendError> {
         self.count += 1;
         let number = compacted_number(group.level, self.count);
@@ -70,7 +71,8 @@ impl Compactor {
         TendError::io("write", path, error)
     }
 
-    /// Copies what is kept.
+    /// Copies the retained messages of `group` to `writer`. Returns the extent replacements to
+    /// apply.
     fn copy(
         &mut self,
         writer: &mut FileWriter,
@@ -84,7 +86,7 @@ impl Compactor {
                 continue;
             }
             let is_due = |extent: &Extent| group.files.contains(&extent.file);
-            // What lies between stays, so nothing that is made reaches over it.
+            // Split at extents of other files: a new extent must not overlap their offsets.
             let extents: Vec<Extent> = state.extents.iter().copied().collect();
             let runs: Vec<Vec<Extent>> = extents
                 .chunk_by(|a, b| is_due(a) == is_due(b))
@@ -106,7 +108,7 @@ impl Compactor {
                 }
             }
             if !self.full_files().is_empty() {
-                // The journal does not wait for a long file to be done.
+                // Do not let full journal files pile up during a long compaction.
                 self.seal(usize::MAX, now)?;
                 self.checkpoint()?;
             }
@@ -114,7 +116,8 @@ impl Compactor {
         Ok(swaps)
     }
 
-    /// Copies what is kept of `extents`; `false` if they are damaged.
+    /// Copies the retained messages of `extents`. Returns `false` if they are damaged or no longer
+    /// exist.
     fn copy_extents(
         &mut self,
         writer: &mut FileWriter,
@@ -148,7 +151,7 @@ impl Compactor {
             let Some(failure) = failure else { continue };
             self.files.forget(extent.file);
             let meant = |state: &TopicState| state.extents.contains(extent);
-            // What the disk refuses now is tried again later; what is damaged stops the topic.
+            // An I/O error is retried by a later pass; corruption stops the topic.
             return match explain(&self.shared, topic, failure, &meant) {
                 Some(crate::ReadError::Io { path, error, .. }) => {
                     Err(TendError::io("read", &path, &io::Error::other(error)))
@@ -159,7 +162,7 @@ impl Compactor {
         Ok(true)
     }
 
-    /// Copies what is kept of `messages`, run by run.
+    /// Copies the retained records of one frame, one contiguous run at a time.
     fn copy_messages(
         &mut self,
         writer: &mut FileWriter,
@@ -181,7 +184,7 @@ impl Compactor {
         Ok(())
     }
 
-    /// Makes the file durable under its name.
+    /// Syncs the compacted file and renames it to its final name.
     fn finish(&mut self, writer: FileWriter, path: &Path) -> Result<Vec<Extent>, TendError> {
         let shared = Arc::clone(&self.shared);
         let known = shared.topics.read();
@@ -203,10 +206,10 @@ impl Compactor {
 }
 
 impl TopicState {
-    /// Puts `to` in the place of `from`, which follow one another.
+    /// Replaces the consecutive extents `from` with `to`.
     fn replace(&mut self, from: &[Extent], to: Option<Extent>) {
         let at = self.extents.iter().position(|extent| Some(extent) == from.first());
-        // One that was deleted meanwhile has none, and of one that was stopped everything stays.
+        // A topic that was deleted meanwhile has no extents; a damaged one keeps all of them.
         let Some(at) = at.filter(|_| self.damage.is_none()) else { return };
         self.extents.drain(at..at + from.len());
         if let Some(to) = to {

@@ -1,9 +1,11 @@
-//! Sealing full journal files: what they have leaves the index in memory.
+//! Seals full journal files, which moves their per-batch index from memory into the file.
 //!
-//! What a file says of topics may be ahead of what a power loss leaves of the journal. Then no checkpoint
-//! names it yet, and the file is read and sealed again.
+//! The topic state written into a sealed file may be ahead of the journal that survives a power
+//! loss. In that case no checkpoint lists the file yet, so recovery replays it and it is sealed
+//! again.
 //!
-//! Law: what a topic keeps of a file is either in its index or in an extent, at every moment.
+//! Invariant: a retained message is always in either the topic's in-memory index or one of its
+//! extents.
 
 use super::Compactor;
 use super::kept::Kept;
@@ -17,13 +19,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 impl Compactor {
-    /// Seals so many full journal files at most, the oldest first.
+    /// Seals up to `files_max` full journal files, oldest first.
     pub(super) fn seal(&mut self, files_max: usize, now: WallMs) -> Result<(), TendError> {
         let due = self.full_files();
         due.into_iter().take(files_max).try_for_each(|file| self.seal_file(file, now))
     }
 
-    /// Full journal files that are not sealed.
+    /// Returns the full journal files that can be sealed now.
     pub(super) fn full_files(&self) -> Vec<u64> {
         let Shared { full_below, shipped_below, disk_full, options, .. } = &*self.shared;
         let files = self.shared.files.lock();
@@ -33,7 +35,7 @@ impl Compactor {
         files.range(self.sealed_below.min(full_below)..full_below).map(|(file, _)| *file).collect()
     }
 
-    /// Log sequence number that the newest journal file begins with.
+    /// Returns the first log sequence number of the newest journal file.
     pub(super) fn lsn(&mut self) -> u64 {
         let last = self.shared.files.lock().last_key_value().map_or(0, |(_, lsn)| *lsn);
         self.lsn = self.lsn.max(last);
@@ -50,7 +52,8 @@ impl Compactor {
             let due = state.index.partition_point(|batch| batch.file <= number);
             let Some(mut part) = Part::of(state.index.range(..due)) else { continue };
             if state.damage.is_some() {
-                // What is missing is to be told as lost, and not as left out.
+                // Count every offset as a record, so that missing ones are reported as lost, not as
+                // dropped by retention.
                 part.extent.records = part.extent.end - part.extent.base;
             }
             written += part.extent.bytes;
@@ -71,7 +74,7 @@ impl Compactor {
                 segment::seal(&*file, number, lsn, &mut parts, topics, wrote)
             });
             if let Err(error) = sealed {
-                // It is read without an index, which takes longer, and compacted once there is room.
+                // The file stays readable without an index, only slower, until it is compacted.
                 let path = shared.path(number);
                 tracing::warn!(path = %path.display(), %error, "cannot seal a journal file");
                 parts.iter_mut().for_each(|(_, part)| part.extent = part.bare());

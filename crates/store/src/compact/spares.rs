@@ -1,12 +1,12 @@
-//! Journal files that wait to be used: those whose former life is over, and new ones full of zeros.
+//! Maintains spare journal files: recycled ones, and new ones filled with zeros.
 //!
-//! A file system that has only reserved what is written next has to note that it is there now, by a
-//! commit of its own journal at each sync (ext4's and XFS's unwritten extents): a sync of 150 KiB took
-//! 0.28 ms, and 0.18 where something had been there before. Files that are used again have that
-//! everywhere. Until there are any, new ones are filled with zeros, once: when the first publish has
-//! waited for a sync.
+//! Writing into space that is only preallocated (unwritten extents on ext4 and XFS) forces a file
+//! system journal commit at each fsync: syncing 150 KiB took 0.28 ms, against 0.18 ms when
+//! overwriting. Recycled files avoid that cost. Until there are any, new files are zero-filled,
+//! once, after the first publish that waited for an fsync.
 //!
-//! Law: what is in such a file is of no matter; it has its whole length, and is never waited for.
+//! A spare has the full length of a journal file, its contents are irrelevant, and the writer never
+//! waits for one.
 
 use super::{Compactor, remove};
 use crate::disk::aligned::AlignedBuffer;
@@ -18,13 +18,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// How long more files wait to be used again than without load, in milliseconds.
+/// Time without writes after which surplus spare journal files are deleted, in milliseconds.
 const SPARES_MS: u64 = 30_000;
-/// Bytes of zeros that are written at once: few, as the syncs of others wait for them.
+/// Bytes of zeros per write. Small, because journal fsyncs may queue behind it.
 const PIECE: usize = 128 << 10;
 
 impl Compactor {
-    /// Removes files that wait to be used again, once nobody has written for a while.
+    /// Deletes surplus spare journal files once the log has been idle for a while.
     pub(super) fn trim_spares(&mut self) {
         let Shared { options, counters, spares, .. } = &*self.shared;
         let (now, written) = (options.clock.tick(), counters.bytes.load(Relaxed));
@@ -39,16 +39,17 @@ impl Compactor {
         }
     }
 
-    /// Keeps a journal file for another life, if there is room for it beside `others`: under load
-    /// as many as the journal may have, because what the kernel has of them in memory is used
-    /// again with them, and new memory is dear.
+    /// Renames an obsolete journal file to a spare and returns its new path, unless there are
+    /// enough spares (`others` counts those not yet listed). Under load, spares and journal files
+    /// together may reach `journal_files_max`, because reusing a file also reuses its page cache,
+    /// which is cheaper than allocating new pages.
     pub(super) fn spare(&self, path: &Path, sequence: u64, others: usize) -> Option<PathBuf> {
         let Shared { disk, options, spares, files, lent, .. } = &*self.shared;
         let most = match options.spare_files_max {
             0 => 0,
             least => least.max(options.journal_files_max.saturating_sub(files.lock().len())),
         };
-        // What somebody still reads is not written again.
+        // A file that a snapshot still reads must not be overwritten.
         if spares.lock().len() + others >= most || lent.lock().contains(&sequence) {
             return None;
         }
@@ -58,7 +59,8 @@ impl Compactor {
         (whole && disk.rename(path, &spare).is_ok()).then_some(spare)
     }
 
-    /// Fills as many new files with zeros as are kept anyhow, once somebody waits for syncs.
+    /// Creates zero-filled spare journal files, up to `spare_files_max`, once a publish has waited
+    /// for an fsync.
     pub(super) fn prepare_spares(&mut self) {
         let shared = Arc::clone(&self.shared);
         let Shared { disk, options, spares, waits_for_syncs, .. } = &*shared;
@@ -67,7 +69,7 @@ impl Compactor {
         }
         let ready = spares.lock().clone();
         let wanted = options.spare_files_max.saturating_sub(ready.len());
-        // Those that were journal files before have low numbers.
+        // Count down from the top, because recycled spares have low numbers.
         let names = (0..=u64::MAX).rev().map(|number| spare_path(&options.dir, number));
         for path in names.filter(|path| !ready.contains(path)).take(wanted) {
             let written = disk.create(&path).and_then(|file| self.write_zeros(&*file));
@@ -78,11 +80,11 @@ impl Compactor {
             }
             spares.lock().push(path);
         }
-        // Where it failed, files that are used again will have to do.
+        // Do not retry after a failure; recycled files will become available later.
         self.has_zeros = true;
     }
 
-    /// Fills a new file with zeros, with rests while others write.
+    /// Fills a new file with zeros, throttled while clients write.
     fn write_zeros(&mut self, file: &dyn DiskFile) -> io::Result<()> {
         let len = self.shared.tuned.file_bytes_max();
         file.preallocate(len)?;
@@ -91,7 +93,7 @@ impl Compactor {
         let zeros = piece.all();
         for at in (0..len).step_by(PIECE) {
             if self.shared.wake.is_closed() {
-                return Err(io::Error::other("the store is closing"));
+                return Err(io::Error::other("the log is closing"));
             }
             let left = usize::try_from(len - at).map_or(PIECE, |left| left.min(PIECE));
             let bytes = IoSlice::new(&zeros[..left]);

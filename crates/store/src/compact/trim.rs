@@ -1,65 +1,62 @@
-//! What of a topic may go: pure decisions.
+//! Retention rules, as pure functions.
 //!
-//! Law: a message that a subscription has not finished goes only where the policy says so, and
-//! nothing goes while it is not known which subscriptions there are.
+//! A message that a subscription has not acknowledged is deleted only if the policy explicitly
+//! allows it.
 
 use crate::format::extent::Extent;
 use danube_core::delivery::progress::Progress;
 use danube_core::{Offset, Retention, WallMs};
 
-/// Most unfinished messages of an extent that is written again without the finished ones.
+/// Maximum number of unacknowledged messages for an extent to be rewritten without its acknowledged
+/// ones.
 const SPARSE_MAX: u64 = 1024;
-/// And they are at most one in so many of what it has.
+/// An extent is sparse only if at most 1/n of its messages are unacknowledged.
 const SPARSE_SHARE: u64 = 4;
 
-/// A stretch of a topic that goes as a whole: what one file has of it.
+/// The unit of retention: the messages of one topic in one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
-    /// Offset of its first message.
+    /// Offset of the first message.
     pub base: u64,
-    /// One past the offset of its last message.
     pub end: u64,
-    /// Its size in bytes.
     pub bytes: u64,
     /// Time of its last message, in milliseconds since the Unix epoch.
     pub last_time: u64,
 }
 
 impl Span {
-    /// That of `extent`.
     pub(super) fn of(extent: &Extent) -> Span {
         let Extent { base, end, bytes, last_time, .. } = *extent;
         Span { base, end, bytes, last_time }
     }
 }
 
-/// How far all subscriptions of a topic are.
+/// The acknowledgement progress of all subscriptions of a topic.
 #[derive(Debug, Clone)]
 pub(super) struct Finished {
     subscriptions: Vec<Progress>,
 }
 
 impl Finished {
-    /// Of these subscriptions.
     pub(super) fn new(subscriptions: Vec<Progress>) -> Finished {
         Finished { subscriptions }
     }
 
-    /// The first offset from `from` on that some subscription has not finished; `from` itself
-    /// when there is no subscription.
+    /// Returns the first offset at or after `from` that some subscription has not acknowledged, or
+    /// `from` if there is no subscription.
     pub(super) fn next_unfinished(&self, from: u64) -> u64 {
         let unfinished = self.subscriptions.iter().map(|it| it.first_unfinished(Offset(from)).0);
         unfinished.min().unwrap_or(from)
     }
 
-    /// The first offset that some subscription has not finished, if there is a subscription.
+    /// Returns the lowest cursor of all subscriptions, or `None` if there is no subscription.
     fn first_unfinished(&self) -> Option<u64> {
         self.subscriptions.iter().map(|progress| progress.cursor().0).min()
     }
 }
 
-/// Offset from which on `retention` keeps what is in `extents`, oldest first. Only age and size
-/// are looked at, and whole extents.
+/// Returns the first offset that time-based and size-based retention keep. `extents` must be
+/// ordered oldest first; only whole extents are dropped.
 pub(super) fn keep_from(
     retention: &Retention,
     extents: &[Span],
@@ -82,12 +79,13 @@ pub(super) fn keep_from(
     from
 }
 
-/// Whether `extent` may go because all that it has is finished.
+/// Returns whether `extent` can be dropped because every subscription has acknowledged all of it.
 pub(super) fn is_done(retention: &Retention, extent: &Span, finished: &Finished) -> bool {
     retention.drop_finished && finished.next_unfinished(extent.base) >= extent.end
 }
 
-/// Whether of `extent`'s `records` so few are unfinished that it is worth writing it again.
+/// Returns whether so few of the `records` messages in `extent` are unacknowledged that rewriting
+/// it is worthwhile.
 pub(super) fn is_sparse(
     retention: &Retention,
     extent: &Span,
@@ -169,7 +167,7 @@ mod tests {
         };
         assert_eq!(done(&retention, &finished), [false, true, true, false]);
         assert_eq!(done(&Retention::FOREVER, &finished), [false; 4]);
-        assert_eq!(done(&retention, &at(&[])), [false; 4], "nobody has come for them yet");
+        assert_eq!(done(&retention, &at(&[])), [false; 4], "kept while there is no subscription");
         assert_eq!(finished.next_unfinished(8), 30);
         let sparse = |records, finished: &Finished| -> Vec<bool> {
             let each = extents().into_iter();

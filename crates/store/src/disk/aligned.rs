@@ -1,20 +1,17 @@
-//! Bytes gathered for writes that bypass the page cache.
-//!
-//! Law: what is written of it begins at an address, and has a length, that such writes may have.
+//! A write buffer whose address and length meet the alignment requirements of direct I/O.
 
 use crate::disk::DIRECT_ALIGN;
 use std::io::IoSlice;
 
-/// Bytes that are written a whole number of [`DIRECT_ALIGN`] at a time.
+/// A growable buffer that is written in whole blocks of [`DIRECT_ALIGN`] bytes.
 #[derive(Debug)]
 pub(crate) struct AlignedBuffer {
     bytes: Vec<u8>,
-    /// Where in `bytes` the aligned part begins.
+    /// Index in `bytes` of the first aligned address.
     start: usize,
 }
 
 impl AlignedBuffer {
-    /// An empty one with room for `capacity` bytes.
     pub(crate) fn with_capacity(capacity: usize) -> AlignedBuffer {
         let mut bytes: Vec<u8> = Vec::with_capacity(capacity + DIRECT_ALIGN);
         let start = bytes.as_ptr().addr().wrapping_neg() % DIRECT_ALIGN;
@@ -22,15 +19,14 @@ impl AlignedBuffer {
         AlignedBuffer { bytes, start }
     }
 
-    /// Bytes in it.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len() - self.start
     }
 
-    /// Adds a copy of `more`. Returns where [`amend`](Self::amend) finds it.
+    /// Appends `more`. Returns its position, for use with [`overwrite`](Self::overwrite).
     pub(crate) fn push(&mut self, more: &[u8]) -> usize {
         if self.bytes.len() + more.len() > self.bytes.capacity() {
-            // Growing in place would move it to any address.
+            // A plain reallocation could move the data to an unaligned address.
             let mut larger = AlignedBuffer::with_capacity(2 * self.len() + more.len());
             larger.bytes.extend_from_slice(&self.bytes[self.start..]);
             *self = larger;
@@ -40,26 +36,26 @@ impl AlignedBuffer {
         at
     }
 
-    /// Writes `bytes` over those that [`push`](Self::push) has put at `at`.
+    /// Overwrites previously pushed data at position `at` with `bytes`.
     pub(crate) fn amend(&mut self, at: usize, bytes: &[u8]) {
         let at = self.start + at;
         self.bytes[at..at + bytes.len()].copy_from_slice(bytes);
     }
 
-    /// Adds zeros up to where it can be written as a whole.
+    /// Pads the buffer with zeros to the next block boundary.
     pub(crate) fn pad(&mut self) {
         let end = self.start + self.len().next_multiple_of(DIRECT_ALIGN);
-        // Room for less than one unit was there from the beginning, or grows like any other.
+        // `push` keeps the alignment if the buffer has to grow.
         self.push(&[0; DIRECT_ALIGN][..end - self.bytes.len()]);
     }
 
-    /// The part at its front that can be written.
+    /// Returns the complete blocks at the front of the buffer.
     pub(crate) fn whole(&self) -> IoSlice<'_> {
         let len = self.len() - self.len() % DIRECT_ALIGN;
         IoSlice::new(&self.bytes[self.start..self.start + len])
     }
 
-    /// Takes all of it that can be written away; says how much that was.
+    /// Removes the complete blocks at the front of the buffer and returns their size in bytes.
     pub(crate) fn clear_whole(&mut self) -> usize {
         let whole = self.len() - self.len() % DIRECT_ALIGN;
         self.bytes.copy_within(self.start + whole.., self.start);
@@ -67,17 +63,15 @@ impl AlignedBuffer {
         whole
     }
 
-    /// Takes away what is behind its first `len` bytes.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.bytes.truncate(self.start + len);
     }
 
-    /// All of it.
+    /// Returns the entire contents, including an incomplete last block.
     pub(crate) fn all(&self) -> IoSlice<'_> {
         IoSlice::new(&self.bytes[self.start..])
     }
 
-    /// Takes all of it away.
     pub(crate) fn clear(&mut self) {
         self.bytes.truncate(self.start);
     }

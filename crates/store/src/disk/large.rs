@@ -1,53 +1,50 @@
-//! Memory in one piece, for reads that bypass the page cache.
+//! A reusable, fixed-size buffer backed by one huge page, for direct reads.
 //!
-//! The device is told of each page of it. In small pages, which lie anywhere, a mebibyte has 256 of
-//! them; on a virtual machine such a read takes twice as long as one into a huge page. What the process
-//! does without huge pages for is the time that clearing one takes; this is cleared once.
-//!
-//! Law: it is used again and never grows.
+//! The device needs one descriptor per physical page, 256 per MiB with small pages; on a virtual
+//! machine such a read takes twice as long as one into a huge page. The process otherwise disables
+//! huge pages because zeroing them is slow, but this buffer is zeroed only once.
 
 use memmap2::MmapMut;
 use std::io;
 
-/// Bytes of it: one huge page.
+/// Size of one huge page in bytes.
 pub(crate) const LARGE_BYTES: usize = 2 << 20;
 
-/// A huge page, where there are any.
+/// A 2 MiB buffer, backed by a transparent huge page if the kernel provides one.
 pub(crate) struct Large {
     memory: MmapMut,
-    /// Where in `memory` it begins: at a multiple of its size.
+    /// Index in `memory` of the first address aligned to a huge page.
     start: usize,
 }
 
 impl Large {
-    /// New memory, all of it touched.
+    /// Allocates the buffer and faults it in.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if the memory cannot be mapped.
     pub(crate) fn new() -> io::Result<Large> {
         let mut memory = MmapMut::map_anon(2 * LARGE_BYTES)?;
         let start = memory.as_ptr().addr().wrapping_neg() % LARGE_BYTES;
         #[cfg(target_os = "linux")]
         {
-            // Without huge pages it is slower and nothing else.
+            // A failure only makes reads slower.
             let _ = memory.advise_range(memmap2::Advice::HugePage, start, LARGE_BYTES);
         }
         with_huge_pages(|| memory[start..start + LARGE_BYTES].fill(0));
         Ok(Large { memory, start })
     }
 
-    /// Its first `len` bytes.
+    /// Returns the first `len` bytes of the buffer.
     pub(crate) fn bytes(&self, len: usize) -> &[u8] {
         &self.memory[self.start..self.start + len.min(LARGE_BYTES)]
     }
 
-    /// The same, to be written to.
     pub(crate) fn bytes_mut(&mut self, len: usize) -> &mut [u8] {
         &mut self.memory[self.start..self.start + len.min(LARGE_BYTES)]
     }
 }
 
-/// Does `touch` while the process has huge pages, which it may do without otherwise.
+/// Runs `touch` with transparent huge pages temporarily enabled for the process.
 #[cfg(target_os = "linux")]
 fn with_huge_pages(touch: impl FnOnce()) {
     use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
@@ -55,7 +52,7 @@ fn with_huge_pages(touch: impl FnOnce()) {
     let lent = without && disable_transparent_huge_pages(false).is_ok();
     touch();
     if lent {
-        // What fails leaves the process with huge pages: slower now and then, and nothing else.
+        // If this fails, huge pages stay enabled, which only costs occasional latency.
         let _ = disable_transparent_huge_pages(true);
     }
 }

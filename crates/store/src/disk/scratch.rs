@@ -1,11 +1,12 @@
-//! The machine's disk for files that no crash has to leave whole: nothing is synced, so what is removed soon never reaches the device.
+//! A disk for temporary files that need not survive a crash.
 
 use super::{Disk, DiskFile, OsDisk};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// See the module documentation.
+/// A [`Disk`] on the real file system that skips all syncs, so that short-lived files need never
+/// reach the device.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ScratchDisk;
 

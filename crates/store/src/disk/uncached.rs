@@ -1,6 +1,5 @@
-//! Reads that bypass the page cache: for what is read once, in order, and much of it.
-//!
-//! Law: what is read is what an ordinary read would give.
+//! Direct reads (`O_DIRECT`) that bypass the page cache, for large sequential reads of data that is
+//! needed only once.
 
 use super::{DIRECT_ALIGN, DiskFile};
 use std::fs::File;
@@ -9,20 +8,21 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A file opened for such reads.
+/// A file opened for direct reads that bypass the page cache.
 pub trait UncachedFile: Send + Sync {
-    /// Fills `buffer` from byte `at` on; returns less than its length only at the end of the file.
-    /// `at`, and address and length of `buffer`, are multiples of [`DIRECT_ALIGN`].
+    /// Reads into `buffer` from offset `at`; the read is short only at the end of the file. `at`
+    /// and the address and length of `buffer` must be multiples of [`DIRECT_ALIGN`].
     ///
     /// # Errors
-    /// As the file system says; `InvalidInput` where it can do no such reads.
+    /// Returns `InvalidInput` if the file system does not support direct reads, or the underlying
+    /// I/O error.
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
-    /// Whether byte `at` would be read from memory by an ordinary read, as far as that is known.
+    /// Returns whether the byte at offset `at` is in the page cache, as far as can be determined.
     fn is_in_cache(&self, at: u64) -> bool;
 }
 
-/// A file of a disk that has no such reads: it reads as ever.
+/// Fallback for disks without direct I/O: uses ordinary reads.
 impl UncachedFile for Arc<dyn DiskFile> {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         (**self).read_at(at, buffer)
@@ -33,14 +33,14 @@ impl UncachedFile for Arc<dyn DiskFile> {
     }
 }
 
-/// A file of the operating system.
+/// An operating system file opened with `O_DIRECT`.
 struct OsUncachedFile {
     direct: File,
-    /// Open for ordinary reads, and never read ahead.
+    /// A buffered handle with kernel read-ahead disabled, used to probe the page cache.
     ordinary: File,
 }
 
-/// Opens the file `path`.
+/// Opens `path` for direct reads.
 #[cfg(target_os = "linux")]
 pub(super) fn open(path: &Path) -> io::Result<Arc<dyn UncachedFile>> {
     use rustix::fs::{Advice, OFlags, fadvise};
@@ -52,7 +52,7 @@ pub(super) fn open(path: &Path) -> io::Result<Arc<dyn UncachedFile>> {
     Ok(Arc::new(OsUncachedFile { direct, ordinary }))
 }
 
-/// Elsewhere there is no such thing.
+/// Fails with `Unsupported`: direct reads are implemented only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn open(_path: &Path) -> io::Result<Arc<dyn UncachedFile>> {
     Err(io::ErrorKind::Unsupported.into())
@@ -65,7 +65,7 @@ impl UncachedFile for OsUncachedFile {
             match FileExt::read_at(&self.direct, &mut buffer[filled..], at + filled as u64) {
                 Ok(count) => {
                     filled += count;
-                    // What is no whole unit is the end of the file.
+                    // A partial block marks the end of the file.
                     if count == 0 || filled % DIRECT_ALIGN != 0 {
                         break;
                     }
@@ -82,7 +82,7 @@ impl UncachedFile for OsUncachedFile {
         use rustix::io::{Errno, ReadWriteFlags, preadv2};
         let mut byte = [0];
         let into = &mut [io::IoSliceMut::new(&mut byte)];
-        // Where nobody can tell, ordinary reads are the safe choice.
+        // If the probe is unsupported, report a hit, so that the caller uses ordinary reads.
         preadv2(&self.ordinary, into, at, ReadWriteFlags::NOWAIT) != Err(Errno::AGAIN)
     }
 

@@ -1,4 +1,4 @@
-//! What each file of a data directory is.
+//! Describes each file in a log directory for the `danube doctor` report.
 
 use super::{FileNote, Problem};
 use crate::compact::checkpoint::{self, COPIES};
@@ -14,10 +14,10 @@ use crate::segment::scan::{Scan, Seen};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where a repair puts what it changes or takes away.
+/// Subdirectory in which a repair keeps the originals of the files that it changes or removes.
 pub(crate) const QUARANTINE_DIR: &str = "quarantine";
 
-/// Every file in `dir`.
+/// Returns a description of every file in `dir`.
 pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<FileNote>, OpenError> {
     let mut paths = disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let folders = [QUARANTINE_DIR, SEGMENT_DIR, STAGING_DIR].map(|name| dir.join(name));
@@ -30,7 +30,7 @@ pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<FileNote>, OpenEr
             Ok(file) => what(&**file, &path, dir).unwrap_or_else(|error| unreadable(&error)),
             Err(error) => unreadable(error),
         };
-        // Scanning wants a handle of its own.
+        // The scan takes ownership of the file handle.
         let what = match (file_number(&path), file) {
             (Some(sequence), Ok(file)) => {
                 let frames = Scan::new(file, sequence).and_then(frames);
@@ -50,52 +50,52 @@ fn unreadable(error: &io::Error) -> String {
 fn what(file: &dyn DiskFile, path: &Path, dir: &Path) -> io::Result<String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if name == LOCK_FILE {
-        return Ok("the lock; means nothing by itself".into());
+        return Ok("lock file; its presence does not mean that the log is in use".into());
     }
     if let Some(number) = file_number(path) {
         let sealed = match read_directory(file, number)? {
-            Some((_, topics)) => format!(", sealed, of {} topics", topics.len()),
+            Some((_, topics)) => format!(", sealed, with {} topics", topics.len()),
             None => String::new(),
         };
         return Ok(match header(file)? {
             Some(header) if is_journal(number) => format!(
-                "journal file, of process start {}, from frame {} on{sealed}",
+                "journal file, written by incarnation {}, starting at frame {}{sealed}",
                 header.incarnation, header.start_lsn
             ),
             Some(header) => {
-                format!("compacted file, of process start {}{sealed}", header.incarnation)
+                format!("compacted file, written by incarnation {}{sealed}", header.incarnation)
             }
-            None => format!("file of the log whose header is damaged{sealed}"),
+            None => format!("log file with a damaged header{sealed}"),
         });
     }
     if path == reserve_path(dir) || path == crate::compact::checkpoint::reserve_path(dir) {
-        return Ok("room kept for the journal on a full disk; nothing in it counts".into());
+        return Ok("disk space reserved for use when the disk is full; holds no data".into());
     }
     if name == "shipped-to" {
-        return Ok("which logs the broker has begun in shared storage".into());
+        return Ok("record of the logs that this broker has started in object storage".into());
     }
     if path == crate::started::path(dir) {
-        return Ok("which start of the broker had the log open last".into());
+        return Ok("start marker: the broker incarnation that last opened the log".into());
     }
     if is_spare(path) {
-        return Ok("a file that waits to be a journal file; nothing in it counts".into());
+        return Ok("spare file for reuse as a journal file; holds no data".into());
     }
     if path == journal_new_path(dir) {
-        return Ok("a journal file without a name yet; counts only if the power stayed on".into());
+        return Ok("journal file under its temporary name; replayed only if the machine has not rebooted".into());
     }
     if name.ends_with(".new") || name.ends_with(".copy") {
-        return Ok("a file that was never finished; what it was to hold is elsewhere".into());
+        return Ok("incomplete temporary file; its data is in other files".into());
     }
     if (0..COPIES).any(|copy| checkpoint::path(dir, copy) == path) {
         return Ok(match checkpoint::decode(&bytes(file)?) {
             Some((_, Some(checkpoint))) => format!(
-                "checkpoint {}: {} topics, the journal counts from file {} on",
+                "checkpoint {}: {} topics, replay starts at journal file {}",
                 checkpoint.id,
                 checkpoint.topics.len(),
                 checkpoint.journal_from
             ),
             Some((version, None)) => format!("checkpoint of format {version}"),
-            None => "checkpoint that is damaged".into(),
+            None => "damaged checkpoint".into(),
         });
     }
     Ok("not a file of the log".into())
@@ -114,7 +114,7 @@ fn bytes(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// How many whole frames there are, and up to where.
+/// Scans a file and describes its number of intact frames and the last log sequence number.
 fn frames(mut scan: Scan) -> io::Result<String> {
     let (mut position, mut count, mut last) = (FILE_HEADER_LEN as u64, 0_u64, None);
     loop {
@@ -134,21 +134,22 @@ fn frames(mut scan: Scan) -> io::Result<String> {
         position = next;
     }
     Ok(match last {
-        Some(lsn) => format!("; {count} whole frames, the last is {lsn}"),
+        Some(lsn) => format!("; {count} intact frames, the last is {lsn}"),
         None => "; no frame".into(),
     })
 }
 
-/// What recovery passes over with a warning: copies that are damaged while the other one holds.
+/// Reports corrupt checkpoint copies. Recovery only logs a warning for these if the other copy is
+/// valid.
 pub(crate) fn odd_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<Problem>, OpenError> {
     let mut problems = Vec::new();
     for copy in 0..COPIES {
         let path = checkpoint::path(dir, copy);
         let read = disk.open(&path).and_then(|file| bytes(&*file));
         let what = match read {
-            Ok(bytes) if checkpoint::decode(&bytes).is_none() => "the checkpoint does not hold",
+            Ok(bytes) if checkpoint::decode(&bytes).is_none() => "the checkpoint is damaged",
             Ok(_) => continue,
-            // Before the first checkpoint there is neither.
+            // Neither copy exists before the first checkpoint.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(OpenError::io("read", &path, &error)),
         };
@@ -156,7 +157,7 @@ pub(crate) fn odd_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<Problem>, Ope
             path,
             position: Some(0),
             what: what.into(),
-            means: "nobody is hit while the other copy holds; a repair writes it again".into(),
+            means: "no data is affected while the other copy is valid; a repair rewrites this one".into(),
             lost: Vec::new(),
             is_damage: true,
         });

@@ -1,14 +1,14 @@
-//! A disk that lets itself be looked at and refuses every change.
+//! A read-only wrapper around a disk.
 //!
-//! Recovery tidies up as it goes (a file never begun, a second copy of the checkpoint) and goes
-//! on when it cannot; so on this disk it only says what it sees.
+//! Recovery cleans up as it goes (temporary files, a missing checkpoint copy) but continues if that
+//! fails, so on this disk it only reports what it finds.
 
 use crate::disk::{Disk, DiskFile};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The disk behind it, unchanged.
+/// A [`Disk`] that passes reads through and rejects every modification.
 pub(crate) struct LookOnly(pub Arc<dyn Disk>);
 
 struct LookFile(Arc<dyn DiskFile>);

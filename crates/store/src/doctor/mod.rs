@@ -1,12 +1,8 @@
-//! The doctor: looks at the data directory of a stopped store, explains every file, finds damage,
-//! and, asked to, repairs what can be repaired.
+//! Offline inspection and repair of a log directory, for `danube doctor`.
 //!
-//! Looking changes nothing: it runs the same recovery as a start does, on a disk that refuses
-//! changes, so it cannot come to another opinion than the store. What it leaves to others: names
-//! of topics (the catalog), and how all this is printed (the command).
-//!
-//! Law: looking never changes a byte; a repair never deletes one (what it changes or takes away
-//! is in `quarantine/` as it was), and says whose messages are lost.
+//! Inspection runs the same recovery as a broker start, on a read-only disk, so both reach the same
+//! result. A repair never destroys data: the originals of changed or removed files are kept in
+//! `quarantine/`, and lost messages are reported by topic.
 
 mod explain;
 mod look;
@@ -33,66 +29,62 @@ use std::sync::Arc;
 use look::LookOnly;
 pub use repair::{Repaired, repair};
 
-/// What is in a data directory.
+/// The result of inspecting a log directory.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// Every file, in order of path.
+    /// Every file in the directory, sorted by path.
     pub files: Vec<FileNote>,
-    /// Every topic that the log has anything of, in order of id.
+    /// Every topic that has data in the log, sorted by id.
     pub topics: Vec<TopicNote>,
-    /// What is wrong. Empty in health.
+    /// The problems found; empty for an intact log.
     pub problems: Vec<Problem>,
 }
 
-/// One file.
+/// Description of one file in the log directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileNote {
-    /// Where it is.
     pub path: PathBuf,
-    /// Its size in bytes.
     pub bytes: u64,
-    /// What it is, in a few words.
+    /// A short description of the file's role.
     pub what: String,
 }
 
-/// One topic.
+/// Summary of one topic in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicNote {
-    /// Its id in the catalog.
     pub id: TopicId,
     /// First readable offset.
     pub start: u64,
     /// One past the last readable offset.
     pub next: u64,
-    /// Sealed files that have some of it.
+    /// Number of extents that the topic has in sealed segments.
     pub segments: usize,
-    /// Subscriptions that have recorded progress.
+    /// Number of subscriptions that have recorded progress.
     pub subscriptions: usize,
-    /// What stopped it, if damage did.
+    /// Description of the damage that stopped the topic, if any.
     pub stopped: Option<String>,
 }
 
-/// Something that is wrong.
+/// A problem found in a log directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// In which file.
     pub path: PathBuf,
-    /// At which byte of it, if at one.
+    /// Byte offset of the problem in the file, if it has one.
     pub position: Option<u64>,
-    /// What is wrong there.
+    /// Description of the problem.
     pub what: String,
-    /// What this means, and for whom.
+    /// The consequences of the problem, and which topics it affects.
     pub means: String,
-    /// Messages that are lost by it, as far as can be told.
+    /// The messages that are known to be lost because of the problem.
     pub lost: Vec<Lost>,
-    /// Whether anything that was promised is hit. A torn end is not.
+    /// Whether data that was guaranteed durable is affected. False for a torn write at the end of
+    /// the journal.
     pub is_damage: bool,
 }
 
-/// Messages that cannot be read any more.
+/// A range of offsets whose messages are no longer readable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lost {
-    /// Whose.
     pub topic: TopicId,
     /// First lost offset.
     pub first: u64,
@@ -101,30 +93,30 @@ pub struct Lost {
 }
 
 impl Report {
-    /// Whether nothing that was promised is hit.
+    /// Returns whether all data that was guaranteed durable is intact.
     pub fn is_healthy(&self) -> bool {
         !self.problems.iter().any(|problem| problem.is_damage)
     }
 }
 
-/// Looks at `dir`, which must not be in use.
+/// Inspects the log in `dir` without modifying it. The log must not be in use.
 ///
 /// # Errors
-/// [`OpenError::Locked`] when a process has it, [`OpenError::Io`] when it cannot be read. What the
-/// store would not open for is a [`Problem`], not an error.
+/// Returns [`OpenError::Locked`] if a process has the log open, and [`OpenError::Io`] if it cannot
+/// be read. Other reasons why the log would not open are reported as a [`LogProblem`].
 pub fn examine(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Report, OpenError> {
-    // A directory that is not there must not be made by looking at it.
+    // Fail on a missing directory before the lock can create anything.
     disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let _lock = DirLock::take(&**disk, dir)?;
     look_at(disk, dir).map(|findings| findings.report)
 }
 
-/// A report, and what a repair goes on from.
+/// The inspection report, plus the recovered state that a repair starts from.
 struct Findings {
     report: Report,
-    /// What a start would go on with; `None` if it would not.
+    /// The state that a broker start would recover; `None` if the log would not open.
     recovered: Option<Recovered>,
-    /// What holds of the extents in sealed files.
+    /// The intact parts of each topic's extents in sealed segments.
     whole: BTreeMap<TopicId, Vec<Extent>>,
 }
 
@@ -148,7 +140,7 @@ fn look_at(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Findings, OpenError> {
     match findings {
         Ok(_) | Err(OpenError::Io { .. } | OpenError::Locked { .. }) => findings,
         Err(error) => {
-            let means = "the store does not open; no topic can be used".to_owned();
+            let means = "the log cannot be opened; all topics are unavailable".to_owned();
             let (path, what) = (path_of(&error, dir), error.to_string());
             report.problems.push(damage(path, None, what, means, Vec::new()));
             Ok(Findings::unrecovered(report))
@@ -175,12 +167,13 @@ fn recovery_findings(
             extents.extend(holds);
         }
         whole.insert(*id, extents);
-        // A topic that nothing above stops was stopped in the journal, or earlier.
+        // No problem in its segments, so the topic was stopped by journal damage or in an earlier
+        // run.
         if let Some(stopped) = state.damage.as_ref().filter(|_| report.problems.len() == known) {
             let lost = recovered.lost.iter().filter(|(topic, _)| topic == id);
             let lost =
                 lost.map(|(_, Range { start, end })| Lost { topic: *id, first: *start, end: *end });
-            let means = format!("topic {id} is stopped; others are not hit");
+            let means = format!("topic {id} is stopped; other topics are not affected");
             let Damage { file, position, what, .. } = stopped.clone();
             report.problems.push(damage(file, Some(position), what, means, lost.collect()));
         }
@@ -188,12 +181,12 @@ fn recovery_findings(
     if let Some(Damage { file, position, what, .. }) =
         recovered.lost_progress.clone().or_else(|| recovered.unknown.clone())
     {
-        let means = "what subscriptions of any topic had finished may come again".to_owned();
+        let means = "acknowledged messages of any topic may be redelivered".to_owned();
         report.problems.push(damage(file, Some(position), what, means, Vec::new()));
     }
     if let Some((path, position, bytes)) = recovered.torn.clone() {
         let what = format!("a torn write: {bytes} bytes at the end of the journal");
-        let means = "it was never promised to survive; the next start leaves it out".to_owned();
+        let means = "the write was never guaranteed durable; the next start discards it".to_owned();
         let torn = damage(path, Some(position), what, means, Vec::new());
         report.problems.push(Problem { is_damage: false, ..torn });
     }
@@ -231,12 +224,12 @@ fn path_of(error: &OpenError, dir: &Path) -> PathBuf {
         | OpenError::Version { path, .. }
         | OpenError::Checkpoint { path, .. }
         | OpenError::Misnamed { path, .. } => path.clone(),
-        #[allow(unreachable_patterns, reason = "a new way not to open concerns the directory")]
+        #[allow(unreachable_patterns, reason = "future error variants are attributed to the directory")]
         _ => dir.to_path_buf(),
     }
 }
 
-/// Reads all that a topic has in `extent`: what does not hold, and what does.
+/// Reads a whole extent and returns its corrupt ranges and its intact parts.
 fn salvage(
     disk: &dyn Disk,
     dir: &Path,
@@ -266,10 +259,10 @@ fn salvage(
 fn problem(path: &Path, topic: TopicId, flaw: Flaw) -> Problem {
     let Flaw { position, what, lost } = flaw;
     let (means, lost) = if lost.is_empty() {
-        (format!("topic {topic} has no message there that is lost by it"), Vec::new())
+        (format!("no messages of topic {topic} are lost because of this"), Vec::new())
     } else {
         let Range { start: first, end } = lost;
-        let means = format!("topic {topic} cannot be read there; a repair keeps what is around it");
+        let means = format!("these messages of topic {topic} are unreadable; a repair keeps the others");
         (means, vec![Lost { topic, first, end }])
     };
     damage(path.to_path_buf(), Some(position), what.to_owned(), means, lost)

@@ -1,11 +1,9 @@
-//! What can be repaired: a checkpoint is written again, or built from what files say of themselves;
-//! and topics that damage has stopped go on with all that holds.
+//! Repairs a log: rewrites or rebuilds the checkpoint, and restarts damaged topics with their
+//! intact messages.
 //!
-//! Frames tell whose they are, so no file has to be changed for that: a new checkpoint names what holds
-//! of each topic, around what does not, and the journal begins anew behind it.
-//!
-//! Law: of a file that is damaged there is a copy in `quarantine/`; what a repair cannot do safely it
-//! leaves alone and says so.
+//! No log file is modified. A new checkpoint lists the intact ranges of each topic, and the journal
+//! restarts after it. Every damaged file is copied to `quarantine/`. Whatever cannot be repaired
+//! safely is left alone and reported.
 
 use super::{Findings, Report, look_at};
 use crate::compact::checkpoint::{self, Checkpoint};
@@ -25,24 +23,24 @@ use std::sync::Arc;
 mod quarantine;
 mod rebuild;
 
-/// What a repair did.
+/// The result of repairing a log directory.
 #[derive(Debug, Clone, Default)]
 pub struct Repaired {
-    /// What there was.
+    /// The inspection report from before the repair.
     pub before: Report,
-    /// What was done, in words.
+    /// Descriptions of the repair steps that were performed.
     pub done: Vec<String>,
-    /// What could not be done, and why.
+    /// Descriptions of the problems that could not be repaired.
     pub left: Vec<String>,
-    /// What there is now.
+    /// The inspection report from after the repair.
     pub after: Report,
 }
 
-/// Repairs what is wrong in `dir`, which must not be in use.
+/// Repairs the log in `dir`, which must not be in use.
 ///
 /// # Errors
-/// As [`examine`](super::examine), and when the disk refuses a change. What was changed before
-/// that is whole, and another repair goes on from there.
+/// Fails like [`examine`](super::examine), or if a write fails. The completed steps are consistent,
+/// and running the repair again continues from them.
 pub fn repair(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Repaired, OpenError> {
     disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let _lock = DirLock::take(&**disk, dir)?;
@@ -61,7 +59,7 @@ pub fn repair(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Repaired, OpenError> {
             }
         }
         if surgery.checkpoints(&findings.report)? {
-            // What a new checkpoint names could not be looked at before.
+            // The files that the new checkpoint lists could not be inspected before.
             findings = look_at(disk, dir)?;
             let known = before.problems.clone();
             let news = findings.report.problems.iter().filter(|problem| !known.contains(problem));
@@ -83,9 +81,9 @@ struct Surgery<'a> {
     dir: &'a Path,
     done: Vec<String>,
     left: Vec<String>,
-    /// Files that are in quarantine as they were, and where.
+    /// Maps each file that was copied to quarantine to the path of its copy.
     kept: BTreeMap<PathBuf, PathBuf>,
-    /// Number of the checkpoint that was written last, or was to be.
+    /// Id of the last checkpoint that this repair tried to write; 0 if none.
     checkpoint: u64,
 }
 
@@ -116,7 +114,8 @@ impl Surgery<'_> {
         Ok(())
     }
 
-    /// Lets topics go on with all that holds of them.
+    /// Writes a checkpoint that lists only the intact messages of each topic, which makes stopped
+    /// topics usable again.
     fn topics(&mut self, findings: Findings) -> Result<(), OpenError> {
         let Findings { report, recovered, mut whole } = findings;
         if report.problems.is_empty() {
@@ -133,7 +132,7 @@ impl Surgery<'_> {
                 damaged.push(problem.path.clone());
             }
             let (path, what) = (problem.path.display(), problem.what);
-            self.done.push(format!("left out of {path} what does not hold: {what}"));
+            self.done.push(format!("skipped the damaged part of {path}: {what}"));
         }
         for unsecured in std::mem::take(&mut recovered.unsecured) {
             unsecured.secure(self.disk, self.dir)?;
@@ -142,7 +141,8 @@ impl Surgery<'_> {
         let (mut directory, mut files) = (Directory::new(), sealed.files);
         for (id, mut state) in topics {
             let mut extents = whole.remove(&id).unwrap_or_default();
-            // The journal begins anew, so what is in it is sealed as it is, without what is missing.
+            // The journal restarts, so turn its batches into extents, split where offsets are
+            // missing.
             let batches: Vec<Batch> = state.index.drain(..).collect();
             let follows = |a: &Batch, b: &Batch| a.file == b.file && a.end() == b.first;
             for batches in batches.chunk_by(follows) {
@@ -165,7 +165,7 @@ impl Surgery<'_> {
         let needed = checkpoint.needed();
         checkpoint.files.retain(|file, _| needed.contains(file));
         self.store(&checkpoint)?;
-        // A start would remove what nothing needs any more.
+        // The next start would delete damaged files that the checkpoint does not list.
         let needed: Vec<PathBuf> = needed.iter().map(|file| file_path(self.dir, *file)).collect();
         for path in damaged.iter().filter(|path| !needed.contains(path)) {
             let place = self.take_out(path)?;

@@ -1,4 +1,4 @@
-//! Case U13 as a table, on real files: what is torn, what is damaged, what is rebuilt.
+//! Tests of inspection and repair on real files: torn writes, corruption and lost checkpoints.
 
 use super::*;
 use crate::disk::OsDisk;
@@ -25,7 +25,7 @@ fn open(dir: &Path, start: u32) -> Store {
 fn put(log: &TopicLog, text: &str) -> Result<u64, String> {
     let (tell, answer) = mpsc::sync_channel(1);
     log.append(vec![Bytes::copy_from_slice(text.as_bytes())], WalSyncMode::FsyncBatch, move |it| {
-        tell.send(it).expect("somebody waits");
+        tell.send(it).expect("the receiver is alive");
     });
     answer.recv().expect("answers").map(|it| it.first.0).map_err(|error| error.to_string())
 }
@@ -35,7 +35,7 @@ fn texts(log: &TopicLog) -> Result<Vec<(u64, String)>, String> {
     loop {
         let (tell, answer) = mpsc::sync_channel(1);
         let limit = crate::ReadLimit { records_max: 100, bytes_max: 1 << 20 };
-        log.read(from, limit, move |it| tell.send(it).expect("somebody waits"));
+        log.read(from, limit, move |it| tell.send(it).expect("the receiver is alive"));
         let batch = answer.recv().expect("answers").map_err(|error| error.to_string())?;
         if batch.records.is_empty() {
             return Ok(all);
@@ -46,20 +46,20 @@ fn texts(log: &TopicLog) -> Result<Vec<(u64, String)>, String> {
     }
 }
 
-/// A stopped data directory: topic 1 with records 0 to 9, topic 2 with one record in the middle,
-/// and where each frame of topic 1 begins.
+/// A log directory left by a crash: topic 1 has records 0 to 9, and topic 2 has one record among
+/// them. `begins` has the byte offset of each frame of topic 1.
 struct Case {
     dir: tempfile::TempDir,
     begins: Vec<usize>,
 }
 
-/// Where the messages of a [`Case`] are.
+/// The kind of file that holds the messages of a [`CrashedLog`].
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum In {
     Journal,
     /// A compacted file.
     Compacted,
-    /// Journal files that were sealed and stay.
+    /// Sealed journal files that are not compacted.
     Sealed,
 }
 
@@ -98,7 +98,7 @@ impl Case {
         }
         assert_eq!(store.stats().files_compacted > 0, place == In::Compacted);
         assert_eq!(store.stats().files_sealed > 0, place != In::Journal);
-        // As a kill leaves it: no mark, no cut.
+        // Copy the open log to simulate a kill: no close marker, no truncation.
         let copy = tempfile::tempdir().expect("directory");
         copy_dir(dir.path(), copy.path());
         drop(store);
@@ -172,7 +172,7 @@ fn a_whole_directory_is_healthy_and_every_file_is_explained() {
     }
 }
 
-/// What happens to a file's bytes, given where its last frame begins.
+/// Modifies a file's bytes, given the offset of its last frame.
 type Change = fn(&mut Vec<u8>, usize);
 
 #[test]
@@ -255,7 +255,7 @@ fn a_lost_checkpoint_is_written_again_or_rebuilt() {
                 }
             }
             let report = case.examine();
-            // Where nothing was compacted, the journal has all of it.
+            // If nothing was compacted, the journal is complete without a checkpoint.
             let noticed = how != "removed" || (copies == 2 && place == In::Compacted);
             assert_eq!(report.is_healthy(), !noticed, "{copies} {how}: {:?}", report.problems);
             let repaired = repair(&disk(), case.path()).expect("repairs");

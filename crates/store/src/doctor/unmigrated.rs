@@ -1,4 +1,4 @@
-//! The doctor's work on a log that is not migrated yet.
+//! Inspects a log that is still in format 3, or whose migration was interrupted.
 
 use super::{Findings, Problem, Report, problem, recovery_findings};
 use crate::disk::Disk;
@@ -6,7 +6,7 @@ use crate::error::OpenError;
 use crate::migrate::{OldLog, SegmentFlaw};
 use std::path::Path;
 
-/// Examines the journal and every segment of a format 3 log. `disk` refuses changes.
+/// Examines the journal and every segment of a format 3 log. `disk` must be read-only.
 pub(super) fn examine_format3(
     disk: &dyn Disk,
     dir: &Path,

@@ -1,15 +1,13 @@
-//! The records of one append, laid out once as the journal has them.
+//! Record batches: the records of one append, in exactly the layout of a message frame's payload.
 //!
-//! Whoever makes a batch writes each record straight to its final place, behind its length, and
-//! takes the checksum while the bytes are at hand. From there to the disk, in the cache, when it is
-//! written again and when it goes into a segment, a batch stays whole: it is only pointed to.
+//! The builder writes each length-prefixed record once and computes the checksum while the bytes
+//! are in the CPU cache. After that, the writer and the tail cache share the batch without
+//! re-encoding it.
 //!
 //! ```text
 //! payload:  extras │ len record │ len record │ len record
 //!           ◀front▶              ▲ starts[0]  ▲ starts[1]
 //! ```
-//!
-//! Law: a batch is what a frame of messages holds, byte for byte.
 
 use crate::format::extras::Extras;
 use crate::format::frame::RECORD_LEN_BYTES;
@@ -19,7 +17,7 @@ use danube_core::sequence::Origin;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Records in the making.
+/// Builds a [`RecordBatch`] one record at a time.
 #[derive(Debug, Default)]
 pub struct RecordBatchBuilder {
     payload: BytesMut,
@@ -29,16 +27,16 @@ pub struct RecordBatchBuilder {
     origin: Option<Origin>,
 }
 
-/// Records of one append, at least one. A clone shares the bytes.
+/// The encoded records of one append; never empty. Clones share the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordBatch(Arc<Laid>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Laid {
     payload: Bytes,
-    /// Bytes of extras before the first record.
+    /// Length in bytes of the frame extras that precede the first record.
     front: usize,
-    /// Where each record but the first begins.
+    /// Byte offset in the payload of each record except the first.
     starts: Vec<u32>,
     /// CRC-32C of the payload.
     crc: u32,
@@ -46,19 +44,19 @@ struct Laid {
 }
 
 impl RecordBatchBuilder {
-    /// For `records` records of `bytes` bytes together.
+    /// Creates a builder with capacity for `records` records totalling `bytes` bytes.
     pub fn with_capacity(records: usize, bytes: usize) -> RecordBatchBuilder {
         RecordBatchBuilder::begin(&Extras::default(), records, bytes)
     }
 
-    /// As [`with_capacity`](Self::with_capacity), for records that their producer numbers: a batch
-    /// of `origin` is stored once.
+    /// Creates a builder for a batch from an idempotent producer. The log deduplicates the batch by
+    /// `origin`.
     pub fn numbered(origin: Origin, records: usize, bytes: usize) -> RecordBatchBuilder {
         let extras = Extras { origin: Some(origin), also: Vec::new() };
         RecordBatchBuilder::begin(&extras, records, bytes)
     }
 
-    /// As [`with_capacity`](Self::with_capacity), with `extras` before the records.
+    /// Creates a builder whose payload starts with the encoded `extras`.
     pub(crate) fn begin(extras: &Extras, records: usize, bytes: usize) -> RecordBatchBuilder {
         let mut payload =
             BytesMut::with_capacity(Extras::ORIGIN_LEN + bytes + records * RECORD_LEN_BYTES);
@@ -72,10 +70,10 @@ impl RecordBatchBuilder {
         }
     }
 
-    /// Adds the record that `write` appends.
+    /// Adds one record, whose bytes `write` appends to the buffer.
     ///
     /// # Panics
-    /// When the batch grows beyond 4 GiB, which no append may come near.
+    /// Panics if the batch exceeds 4 GiB, far above the limit of an append.
     pub fn push(&mut self, write: impl FnOnce(&mut BytesMut)) {
         let at = self.payload.len();
         if self.count > 0 {
@@ -89,28 +87,27 @@ impl RecordBatchBuilder {
         self.count += 1;
     }
 
-    /// How many records there are.
+    /// Returns the number of records added.
     pub fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// Whether there is no record.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Bytes of it so far.
+    /// Returns the current payload size in bytes.
     pub fn byte_len(&self) -> usize {
         self.payload.len()
     }
 
-    /// The batch; `None` without a record.
+    /// Finishes the batch. Returns `None` if no record was added.
     pub fn build(self) -> Option<RecordBatch> {
         let RecordBatchBuilder { payload, front, starts, count, origin } = self;
         if count == 0 {
             return None;
         }
-        // Now, while the bytes are in the processor's caches.
+        // Compute the checksum while the bytes are in the CPU cache.
         let crc = crc32c::crc32c(&payload);
         let payload = payload.freeze();
         Some(RecordBatch(Arc::new(Laid { payload, front, starts, crc, origin })))
@@ -118,8 +115,8 @@ impl RecordBatchBuilder {
 }
 
 impl RecordBatch {
-    /// The batch in a frame's or a block's `payload`, which has `front` bytes of extras before
-    /// exactly `count` records, and the checksum `crc`; `None` if it has not.
+    /// Parses a payload that has `front` bytes of extras followed by exactly `count` records;
+    /// returns `None` if it does not. `crc` is stored without being verified.
     pub(crate) fn parse(payload: Bytes, front: usize, count: u32, crc: u32) -> Option<RecordBatch> {
         // Each record needs its length, so a hostile count cannot reserve more than the bytes allow.
         let most = payload.len().checked_sub(front)? / RECORD_LEN_BYTES;
@@ -139,18 +136,18 @@ impl RecordBatch {
         whole.then(|| RecordBatch(Arc::new(Laid { payload, front, starts, crc, origin: None })))
     }
 
-    /// How many records there are.
+    /// Returns the number of records.
     #[expect(clippy::len_without_is_empty, reason = "there is always a record")]
     pub fn len(&self) -> usize {
         self.0.starts.len() + 1
     }
 
-    /// Bytes of the records with their lengths, and of what is beside them.
+    /// Returns the payload size in bytes, including length prefixes and extras.
     pub fn byte_len(&self) -> usize {
         self.0.payload.len()
     }
 
-    /// The first `count` records, at least one.
+    /// Truncates the batch to its first `count` records, keeping at least one.
     pub(crate) fn first(self, count: usize) -> RecordBatch {
         let Laid { payload, front, starts, .. } = &*self.0;
         if count >= self.len() {
@@ -162,37 +159,37 @@ impl RecordBatch {
         RecordBatch(Arc::new(Laid { payload, front: *front, starts, crc, origin: None }))
     }
 
-    /// Where all but its bytes is.
+    /// Returns the cache lines of the batch's metadata, for prefetching.
     pub(crate) fn lines(&self) -> Lines {
         Lines::shared(&self.0)
     }
 
-    /// Who numbered the records, if anybody did.
+    /// Returns the producer id and sequence number, if the batch is from an idempotent producer.
     pub fn origin(&self) -> Option<&Origin> {
         self.0.origin.as_ref()
     }
 
-    /// The records, sharing the batch's memory.
+    /// Iterates over the records without copying them.
     pub fn records(&self) -> impl Iterator<Item = Bytes> {
         (0..self.len()).map(|at| self.record(at))
     }
 
-    /// Record number `at`, from 0 on.
+    /// Returns the record at index `at`.
     pub(crate) fn record(&self, at: usize) -> Bytes {
         self.0.payload.slice(self.start(at) + RECORD_LEN_BYTES..self.start(at + 1))
     }
 
-    /// Bytes of record number `at`.
+    /// Returns the size in bytes of the record at index `at`.
     pub(crate) fn record_len(&self, at: usize) -> usize {
         self.start(at + 1) - self.start(at) - RECORD_LEN_BYTES
     }
 
-    /// The records of `range` with their lengths, as they lie.
+    /// Returns the encoded records in `range`, including their length prefixes.
     pub(crate) fn run(&self, range: Range<usize>) -> Bytes {
         self.0.payload.slice(self.start(range.start)..self.start(range.end))
     }
 
-    /// How many records from number `at` on lie within `bytes`, but at least one.
+    /// Returns how many records, starting at index `at`, fit in `bytes`; at least one.
     pub(crate) fn within(&self, at: usize, bytes: usize) -> usize {
         let end = self.start(at) + bytes;
         let starts = &self.0.starts[at.min(self.0.starts.len())..];
@@ -201,12 +198,11 @@ impl RecordBatch {
         (whole + usize::from(all)).max(1)
     }
 
-    /// All of it, as a frame has it.
+    /// Returns the complete frame payload.
     pub(crate) fn payload(&self) -> &Bytes {
         &self.0.payload
     }
 
-    /// Whether anything is before the first record.
     pub(crate) fn has_extras(&self) -> bool {
         self.0.front > 0
     }
@@ -216,12 +212,13 @@ impl RecordBatch {
         self.0.crc
     }
 
-    /// Memory that its records' places take, in bytes.
+    /// Returns the heap size in bytes of the table of record positions.
     pub(crate) fn places_len(&self) -> usize {
         size_of_val(self.0.starts.as_slice())
     }
 
-    /// Where record number `at` begins; for one past the last, where that ends.
+    /// Returns the byte offset of record `at`, or the payload length if `at` is one past the last
+    /// record.
     fn start(&self, at: usize) -> usize {
         match at.checked_sub(1) {
             None => self.0.front,

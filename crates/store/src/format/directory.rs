@@ -1,8 +1,7 @@
-//! What the log knows of topics beside their messages, as bytes: in every sealed file of the topics
-//! that it has, and in the checkpoint of all of them.
+//! Encodes the topic directory: all state of a set of topics except their messages. Each sealed
+//! segment has one for its own topics, and the checkpoint has one for all topics.
 //!
-//! Law: what is encoded decodes to the same; no bytes can make decoding panic, or take memory out
-//! of proportion to them.
+//! Decoding never panics, and its memory use is proportional to the input.
 
 use crate::format::extent::Extent;
 use crate::format::input::Input;
@@ -18,23 +17,23 @@ const SYNCED_MODE: u8 = 2;
 const DAMAGED: u8 = 4;
 const BRANCHED: u8 = 8;
 
-/// Progress of one subscription, and whether a [`Step::Moved`](danube_core::delivery::progress::Step::Moved) fixed where it began.
+/// The recorded progress of one subscription.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Tracked {
-    /// As recorded.
     pub progress: Progress,
-    /// Whether the cursor was ever put somewhere.
+    /// Whether the cursor was ever set explicitly by a seek record. If not, offsets below the
+    /// subscription's start count as acknowledged.
     pub anchored: bool,
 }
 
-/// Topics, each with what is known of it.
+/// The persisted metadata of a set of topics, by topic id.
 pub(crate) type Directory = BTreeMap<TopicId, TopicPoint>;
 
-/// What is known of one topic. Progress may be newer than the place in the journal that goes with it:
-/// taking records once more changes nothing.
+/// The persisted metadata of one topic; the fields mirror those of
+/// [`TopicState`](crate::topic::TopicState). Subscription progress may be ahead of the journal
+/// position, which is safe because replaying progress records is idempotent.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct TopicPoint {
-    /// As in [`TopicState`](crate::topic::TopicState), and so are the others.
     pub epoch: u32,
     pub sealed: u64,
     pub offset_min: u64,
@@ -46,11 +45,10 @@ pub(crate) struct TopicPoint {
     pub lineage: Lineage,
     pub progress: Vec<(SubscriptionId, Tracked)>,
     pub sequences: Sequences,
-    /// What stopped the topic: file name, byte, and what is wrong there.
+    /// The damage that stopped the topic: file name, byte offset and description.
     pub damage: Option<(String, u64, String)>,
 }
 
-/// Bytes of `directory`.
 pub(crate) fn encode(directory: &Directory) -> Vec<u8> {
     let mut out = Vec::new();
     directory.iter().for_each(|(id, point)| encode_topic(&mut out, *id, point));
@@ -111,7 +109,8 @@ fn text(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes());
 }
 
-/// The directory of `count` topics in `bytes`; `None` unless they fill them exactly.
+/// Decodes a directory of `count` topics. Returns `None` if `bytes` is malformed or has trailing
+/// data.
 pub(crate) fn decode(bytes: &[u8], count: u32) -> Option<Directory> {
     let mut input = Input(bytes);
     let mut topics = BTreeMap::new();

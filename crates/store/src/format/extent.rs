@@ -1,94 +1,89 @@
-//! Where a topic's messages are: the batch of one frame, the extent that a topic has in a sealed file,
-//! and the sparse index of such an extent. The layout is in `docs/formats/segment.md`.
-//!
-//! What this leaves to others: reading the frames, and which extents a topic has.
-//!
-//! Law: what is encoded decodes to the same; what decodes has its order and its bounds.
+//! Locates a topic's messages on disk: a single batch, a topic's extent in a sealed segment, and
+//! the sparse index of an extent. `docs/formats/segment.md` has the layout.
 
 use crate::format::frame::FRAME_HEADER_LEN;
 use crate::format::header::FILE_HEADER_LEN;
 use crate::format::input::Input;
 
-/// Bytes of frames from one index entry to the next.
+/// Maximum span in bytes of the frames that share one sparse index entry.
 const INDEX_STEP: u64 = 64 << 10;
-/// Bytes of other topics between two frames up to which both are read at once.
+/// Two frames of a topic are fetched in one read if fewer than this many bytes lie between them.
 pub(crate) const GAP_MAX: u64 = 16 << 10;
-/// Bytes of an index entry.
 const ENTRY_LEN: usize = 32;
-/// Bytes before the entries: their checksum.
+/// Size of the checksum that precedes the entries of an index.
 const INDEX_HEADER_LEN: usize = 4;
 
-/// Where one batch of messages is. Kept small: there is one per append until its file is sealed.
+/// The file position of one batch of messages. Kept small, because one is held in memory per append
+/// until the file is sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Batch {
     /// First offset.
     pub first: u64,
-    /// Number of the file.
     pub file: u64,
-    /// Byte of the file where the frame begins.
+    /// Byte offset of the frame in the file.
     pub position: u64,
-    /// When it was framed, in milliseconds since the Unix epoch.
+    /// Time at which the batch was written, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// Messages.
+    /// Number of messages.
     pub count: u32,
-    /// Bytes of the frame's payload.
     pub payload_len: u32,
 }
 
 impl Batch {
-    /// One past the last offset.
+    /// Returns one past the last offset of the batch.
     pub(crate) fn end(&self) -> u64 {
         self.first.saturating_add(u64::from(self.count))
     }
 
-    /// Bytes of the whole frame.
+    /// Returns the size of the frame in bytes, including its header.
     fn frame_len(&self) -> u64 {
         FRAME_HEADER_LEN as u64 + u64::from(self.payload_len)
     }
 }
 
-/// What a topic has in one sealed file: messages whose offsets no other of its extents has.
+/// A range of one topic's messages in one sealed segment. The extents of a topic never overlap in
+/// offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Extent {
-    /// Number of the file.
     pub file: u64,
     /// Offset of the first message.
     pub base: u64,
     /// One past the offset of the last message.
     pub end: u64,
-    /// Bytes of its frames.
+    /// Total size of the extent's frames in bytes.
     pub bytes: u64,
-    /// Messages. Offsets without one were finished and not kept, or promised and lost.
+    /// Number of messages. Can be less than `end - base`, because of compaction or offsets lost in
+    /// a crash.
     pub records: u64,
     /// Time of the last message, in milliseconds since the Unix epoch.
     pub last_time: u64,
-    /// Byte of the file where its first frame begins.
+    /// Byte offset in the file of the extent's first frame.
     pub from: u64,
-    /// One past the last byte of its last frame.
+    /// Byte offset in the file of the end of the extent's last frame.
     pub to: u64,
-    /// Byte of the file where its index begins; 0 if it has none.
+    /// Byte offset in the file of the extent's index; 0 if it has none.
     pub index: u64,
-    /// Entries of its index. An extent of one entry has no index and needs none; 0 says that one is
-    /// missing, so that all frames between `from` and `to` have to be passed over.
+    /// Number of index entries. With 1, no index is stored or needed. 0 means that the index is
+    /// missing, so a read must scan all frames between `from` and `to`.
     pub entries: u32,
-    /// Frames.
+    /// Number of frames.
     pub frames: u32,
 }
 
-/// Frames that are read together.
+/// An entry of an extent's sparse index: a run of nearby frames that are read together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IndexEntry {
     /// Offset of the first message.
     pub first: u64,
-    /// Its time.
+    /// Timestamp of the first message, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// Byte of the file where its frame begins.
+    /// Byte offset in the file of the first frame.
     pub from: u64,
-    /// One past the last byte of the last frame.
+    /// Byte offset in the file of the end of the last frame.
     pub to: u64,
 }
 
-/// An extent with its index, in the making.
+/// Accumulates consecutive batches into an extent and its sparse index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Part {
     pub extent: Extent,
@@ -96,7 +91,8 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// The extent of `batches`, which are in one file and in order; `None` without any.
+    /// Builds an extent from `batches`, which must be in order and in one file. Returns `None` if
+    /// there are none.
     pub(crate) fn of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Option<Part> {
         let mut part: Option<Part> = None;
         for batch in batches {
@@ -108,7 +104,7 @@ impl Part {
         part
     }
 
-    /// The extent of `batch` alone.
+    /// Starts an extent with `batch` as its first batch.
     pub(crate) fn begin(batch: &Batch) -> Part {
         let Batch { file, first, position, .. } = *batch;
         let extent = Extent {
@@ -129,7 +125,7 @@ impl Part {
         part
     }
 
-    /// Adds the batch that comes next.
+    /// Extends the extent with the next batch.
     pub(crate) fn add(&mut self, batch: &Batch) {
         let Batch { first, time, position: from, .. } = *batch;
         let to = from.saturating_add(batch.frame_len());
@@ -147,11 +143,11 @@ impl Part {
         extent.bytes += batch.frame_len();
         extent.records += u64::from(batch.count);
         extent.frames += 1;
-        // A file has far fewer frames than that.
+        // A file has far fewer than 2^32 frames.
         extent.entries = self.index.len() as u32;
     }
 
-    /// The extent without its index, where that is not written.
+    /// Returns the extent as it must be described if its index is not written to disk.
     pub(crate) fn bare(&self) -> Extent {
         let entries = u32::from(self.index.len() == 1);
         Extent { index: 0, entries, ..self.extent }
@@ -159,7 +155,6 @@ impl Part {
 }
 
 impl Extent {
-    /// Adds its bytes to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let Extent { file, base, end, bytes, records, last_time, from, to, index, .. } = *self;
         let numbers = [file, base, end, bytes, records, last_time, from, to, index];
@@ -167,7 +162,7 @@ impl Extent {
         out.extend([self.entries, self.frames].map(u32::to_le_bytes).concat());
     }
 
-    /// Reads one; `None` unless it can be that of a file.
+    /// Decodes an extent. Returns `None` if the input is truncated or the fields are inconsistent.
     pub(crate) fn decode(input: &mut Input<'_>) -> Option<Extent> {
         let extent = Extent {
             file: input.u64()?,
@@ -189,18 +184,18 @@ impl Extent {
         is_one.then_some(extent)
     }
 
-    /// All of it as one entry, which is what it has without an index.
+    /// Returns one index entry that spans the whole extent, for reading without an index.
     pub(crate) fn whole(&self) -> IndexEntry {
         IndexEntry { first: self.base, time: 0, from: self.from, to: self.to }
     }
 
-    /// Bytes of its index.
+    /// Returns the size of the extent's encoded index in bytes.
     pub(crate) fn index_len(&self) -> u64 {
         INDEX_HEADER_LEN as u64 + u64::from(self.entries) * ENTRY_LEN as u64
     }
 }
 
-/// Bytes of an index in file `file`.
+/// Encodes a sparse index, with a checksum seeded by the file number.
 pub(crate) fn encode_index(file: u64, index: &[IndexEntry]) -> Vec<u8> {
     let mut bytes = vec![0; INDEX_HEADER_LEN];
     for IndexEntry { first, time, from, to } in index {
@@ -215,7 +210,7 @@ fn index_crc(file: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), &bytes[INDEX_HEADER_LEN..])
 }
 
-/// The index in `bytes` of file `file`; `None` when it does not hold.
+/// Decodes a sparse index of file `file`. Returns `None` if it is corrupt.
 pub(crate) fn decode_index(file: u64, bytes: &[u8]) -> Option<Vec<IndexEntry>> {
     let mut input = Input(bytes);
     if input.u32()? != index_crc(file, bytes) {

@@ -1,11 +1,8 @@
-//! What a frame of messages can have beside them: who sent them, and progress of other topics that
-//! belongs to them.
+//! Encodes frame extras: the identity of an idempotent producer, and subscription progress that is
+//! committed atomically with the messages.
 //!
-//! It is in the same frame, before the messages, so both are there or neither is. The layout is in
-//! `docs/formats/journal.md`.
-//!
-//! Law: what is encoded decodes to the same, and no bytes can make decoding panic or take more
-//! memory than they have themselves.
+//! Extras precede the messages in the same frame, so either both are stored or neither is.
+//! `docs/formats/journal.md` has the layout.
 
 use crate::format::input::Input;
 use crate::format::step;
@@ -14,36 +11,34 @@ use danube_core::delivery::progress::ProgressRecord;
 use danube_core::sequence::Origin;
 use danube_core::{ProducerId, TopicId};
 
-/// Bytes before the extras: their length.
+/// Size of the length prefix of the frame extras.
 const LEN_BYTES: usize = 4;
 const ORIGIN: u8 = 1;
 const PROGRESS: u8 = 2;
 
-/// Progress of another topic.
+/// Subscription progress of some topic, committed in the same frame as a batch of messages.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Also {
-    /// Which topic.
     pub topic: TopicId,
-    /// Its epoch when it was written.
+    /// The topic's epoch at the time of the write.
     pub epoch: u32,
-    /// What its subscriptions have done.
     pub records: Vec<ProgressRecord>,
 }
 
-/// All of it.
+/// Optional metadata at the start of a message frame's payload.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Extras {
-    /// Who sent the messages.
+    /// Producer id, epoch and sequence number, if the producer is idempotent.
     pub origin: Option<Origin>,
-    /// What else is true if the messages are there.
+    /// Subscription progress that is committed atomically with the messages.
     pub also: Vec<Also>,
 }
 
 impl Extras {
-    /// Bytes that an origin alone takes, with the length before it.
+    /// Encoded size of extras that hold only the producer identity, including the length prefix.
     pub(crate) const ORIGIN_LEN: usize = LEN_BYTES + 1 + 3 * size_of::<u64>();
 
-    /// Appends all of it with its length before it; nothing if there is nothing.
+    /// Appends the length-prefixed extras to `out`. Writes nothing if they are empty.
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         if *self == Extras::default() {
             return;
@@ -68,7 +63,7 @@ impl Extras {
         out[begin..begin + LEN_BYTES].copy_from_slice(&len.to_le_bytes());
     }
 
-    /// Reads what `encode` wrote, without the length; `None` for anything else.
+    /// Decodes extras without their length prefix. Returns `None` if they are malformed or empty.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Extras> {
         let mut input = Input(bytes);
         let mut extras = Extras::default();
@@ -78,7 +73,8 @@ impl Extras {
                     let producer = ProducerId(input.u64()?);
                     let epoch = u32::try_from(input.u64()?).ok()?;
                     let first_sequence = input.u64()?;
-                    // What it followed mattered when it was admitted.
+                    // `after` is not stored, because only the sequence check at append time needs
+                    // it.
                     let after = first_sequence.saturating_sub(1);
                     extras.origin = Some(Origin { producer, epoch, after, first_sequence });
                 }
@@ -95,13 +91,13 @@ impl Extras {
     }
 }
 
-/// Takes extras off the front of a payload: their bytes and the messages.
+/// Splits a frame payload into its extras, without the length prefix, and its messages.
 pub(crate) fn split(payload: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = payload.split_first_chunk::<LEN_BYTES>()?;
     rest.split_at_checked(u32::from_le_bytes(*len) as usize)
 }
 
-/// How many bytes of a payload extras take, with their length.
+/// Returns the size of the extras at the start of `payload`, including the length prefix.
 pub(crate) fn front_len(payload: &[u8]) -> Option<usize> {
     split(payload).map(|(extras, _)| LEN_BYTES + extras.len())
 }

@@ -1,40 +1,38 @@
-//! The frame: what one append, one recording of progress or one deleted topic is on disk.
+//! The frame, the journal's unit of writing: one append, one progress update or one topic deletion.
 //!
-//! The header has a checksum of its own, so that a reader can step over a damaged payload and
-//! knows whose it was. The header's checksum starts from the file's sequence number, so that a
-//! journal's bytes inside a message, or a file under a wrong name, are never taken for frames.
-//! The layout is in `docs/formats/journal.md`; a golden file pins it.
-//!
-//! Law: a header that this module returns is whole: its checksum held, its version and kind are
-//! known, its payload is within the limit.
+//! The header has its own checksum, so a reader can skip a corrupt payload and still know its
+//! topic. That checksum is seeded with the file number, so stale data, journal bytes inside a
+//! message and misnamed files are never mistaken for frames. `docs/formats/journal.md` has the
+//! layout.
 
-/// Bytes of a frame before its payload.
 pub(crate) const FRAME_HEADER_LEN: usize = 64;
-/// Most payload bytes of one frame: an append with all its records, each with its length.
+/// Maximum payload size of one frame in bytes, and so of one append including its record length
+/// prefixes.
 pub const FRAME_PAYLOAD_MAX: usize = 32 << 20;
-/// What every frame begins with.
 pub(crate) const FRAME_MAGIC: [u8; 4] = *b"DNF1";
 /// Version of the frame layout.
 const FRAME_VERSION: u8 = 2;
-/// Stands for the topic of the previous frame where there is none.
+/// Sentinel topic id for "no previous frame" or "no topic".
 pub(crate) const NO_TOPIC: u32 = u32::MAX;
-/// Bytes before each record of a messages frame.
+/// Size of the length prefix of each record in a message frame.
 pub(crate) const RECORD_LEN_BYTES: usize = 4;
 
-/// What a frame holds.
+/// The type of a frame's payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrameKind {
     /// Messages `first .. first + count`.
     Messages,
     /// `count` progress records.
     Progress,
-    /// The topic is deleted; everything of it in the journal is void.
+    /// Marks the topic as deleted, which invalidates all its earlier frames.
     Tombstone,
-    /// Nothing but its header: what came before it is durable. Written by a clean close.
+    /// A header-only marker that all earlier frames are durable. Written by a clean close and by
+    /// recovery.
     Mark,
-    /// The topic begins with what another one has by now.
+    /// Creates the topic as a branch that shares the existing messages of another topic.
     Branch,
-    /// The topic goes on from what it had in another log: everything of that but its messages.
+    /// Imports a topic's metadata (subscription progress, producer sequences) from another broker's
+    /// log.
     State,
 }
 
@@ -57,48 +55,45 @@ impl FrameKind {
     }
 }
 
-/// Everything of a frame but its payload.
+/// The fixed-size header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
     /// CRC-32C of the payload.
     pub payload_crc: u32,
-    /// Bytes of the payload.
     pub payload_len: u32,
-    /// Log sequence number: one more than that of the frame before.
+    /// Log sequence number; increases by one per frame.
     pub lsn: u64,
-    /// First offset of the messages; 0 in other kinds.
+    /// Offset of the first message; 0 in frames of other kinds.
     pub first: u64,
-    /// Whose frame it is.
     pub topic: u32,
-    /// The topic's epoch when it was written.
+    /// The topic's epoch at the time of the write.
     pub epoch: u32,
-    /// Messages or progress records.
+    /// Number of messages or progress records.
     pub count: u32,
-    /// Topic of the frame before, so that a damaged header still has a witness; [`NO_TOPIC`] if
-    /// the writer knew of none.
+    /// Topic of the previous frame, so that recovery can tell which topic a corrupt header belonged
+    /// to. [`NO_TOPIC`] if unknown.
     pub previous: u32,
-    /// What the payload is.
     pub kind: FrameKind,
-    /// The offsets between the topic's frame before and this one were promised but never
-    /// written, so their absence is no damage.
+    /// Whether offsets were skipped on purpose since the topic's previous frame, so that recovery
+    /// does not treat the gap as damage.
     pub offset_gap: bool,
-    /// It was acknowledged after a sync only, and so was everything of the topic in its group.
+    /// Whether the frame was acknowledged only after an fsync.
     pub synced_mode: bool,
-    /// What is beside the messages comes before them in the payload.
+    /// Whether the payload starts with frame extras.
     pub extras: bool,
-    /// The frame before has extras too, so other topics than [`previous`](Self::previous) may have
-    /// lost something with it.
+    /// Whether the previous frame has extras, in which case losing it may also lose subscription
+    /// progress of topics other than [`previous`](Self::previous).
     pub previous_extras: bool,
-    /// Its log sequence number minus the first one that was not known to be durable when it was
-    /// framed; saturating, which only says that less was known.
+    /// Number of preceding frames that were not known to be durable when this one was written.
+    /// Saturates at `u32::MAX`.
     pub unsynced: u32,
-    /// When it was framed, in milliseconds since the Unix epoch; never less than that of the
-    /// topic's frame before.
+    /// Time of the write, in milliseconds since the Unix epoch. Never decreases within a topic's
+    /// messages.
     pub time: u64,
 }
 
 impl FrameHeader {
-    /// Bytes as they stand in journal file `file`.
+    /// Encodes the header, with a checksum seeded by the file number `file`.
     pub(crate) fn encode(&self, file: u64) -> [u8; FRAME_HEADER_LEN] {
         let mut bytes = [0; FRAME_HEADER_LEN];
         bytes[..4].copy_from_slice(&FRAME_MAGIC);
@@ -123,7 +118,8 @@ impl FrameHeader {
         bytes
     }
 
-    /// Reads a header of journal file `file`; `None` for anything that is not a whole one.
+    /// Decodes a frame header of file `file`. Returns `None` unless the checksum matches, the
+    /// version and kind are known, and the payload length is within the limit.
     pub(crate) fn decode(bytes: &[u8; FRAME_HEADER_LEN], file: u64) -> Option<FrameHeader> {
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
@@ -153,35 +149,36 @@ impl FrameHeader {
         })
     }
 
-    /// Everything below this log sequence number was durable when this frame was written.
+    /// Returns the log sequence number below which all frames were durable when this one was
+    /// written.
     pub(crate) fn durable_below(&self) -> u64 {
         self.lsn.saturating_sub(u64::from(self.unsynced))
     }
 
-    /// Bytes of the whole frame.
+    /// Returns the size of the frame in bytes, including the header.
     pub(crate) fn frame_len(&self) -> u64 {
         FRAME_HEADER_LEN as u64 + u64::from(self.payload_len)
     }
 
-    /// Whether `payload` is what was written.
+    /// Returns whether `payload` matches the length and checksum in this header.
     pub(crate) fn holds(&self, payload: &[u8]) -> bool {
         payload.len() == self.payload_len as usize && crc32c::crc32c(payload) == self.payload_crc
     }
 }
 
-/// How far the journal has come.
+/// The end of the journal: what the writer needs to know to append the next frame.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tip {
     /// Log sequence number of the next frame.
     pub lsn: u64,
-    /// Topic of the last one that counts.
+    /// Topic of the last valid frame.
     pub topic: u32,
-    /// Whether that one has extras.
+    /// Whether the last valid frame has extras.
     pub extras: bool,
 }
 
 impl Tip {
-    /// What it was when this frame was the next one.
+    /// Returns the end of the journal as it was just before the frame `header` was appended.
     pub(crate) fn before(header: &FrameHeader) -> Tip {
         Tip { lsn: header.lsn, topic: header.previous, extras: header.previous_extras }
     }
@@ -193,8 +190,8 @@ impl Default for Tip {
     }
 }
 
-/// The mark that everything up to `tip` is durable; `lost` if a power loss may have taken
-/// acknowledged messages before it.
+/// Returns the header of a marker frame that declares everything before `tip` durable. `lost`
+/// records that a power loss may have erased acknowledged messages before it.
 pub(crate) fn mark(tip: Tip, lost: bool) -> FrameHeader {
     FrameHeader {
         payload_crc: 0,
@@ -219,7 +216,7 @@ fn header_crc(bytes: &[u8; FRAME_HEADER_LEN], file: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), &bytes[8..])
 }
 
-/// Whether `payload` is exactly `count` records, each behind its length, and not none.
+/// Returns whether `payload` consists of exactly `count` length-prefixed records, and at least one.
 pub(crate) fn messages_are_whole(mut payload: &[u8], count: u32) -> bool {
     for _ in 0..count {
         let Some((len, rest)) = payload.split_first_chunk::<RECORD_LEN_BYTES>() else {

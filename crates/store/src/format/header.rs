@@ -1,55 +1,51 @@
-//! The first 64 bytes of a file of the log, its number and its name.
+//! The header, number and name of a log file.
 //!
-//! Journal files are numbered from 0 on. Compacted ones have the highest bit set, then how often their
-//! messages were compacted, then a count; so no file has the number of another, and the checksums of
-//! frames, which begin with it, tell them apart. A file that was inherited from another log counts as compacted, and
-//! has a tag of this log beside the number that it was written under.
-//!
-//! Law: a header that this module returns is whole: its checksum held.
+//! Journal files are numbered from 0. The number of a compacted file has the top bit set, followed
+//! by the compaction level and a counter. Numbers are therefore unique, and they seed the frame
+//! checksums. A segment adopted from another log counts as compacted and carries a local tag in
+//! addition to its original number.
 
 use std::path::{Path, PathBuf};
 
-/// Bytes of the file header; the first frame begins here.
+/// Size of the file header in bytes; the first frame follows it.
 pub(crate) const FILE_HEADER_LEN: usize = 64;
-/// Format version that this code writes and reads.
+/// Log file format version that this release reads and writes.
 pub const FORMAT_VERSION: u16 = 4;
 const MAGIC: &[u8; 8] = b"DANUBEJL";
-/// What the numbers of compacted files have and those of journal files have not.
+/// The bit that is set in the numbers of compacted files and clear in those of journal files.
 const COMPACTED: u64 = 1 << 63;
-/// Where in them it stands how often their messages were compacted.
+/// Bit position of the compaction level in a file number.
 const LEVEL_SHIFT: u32 = 56;
-/// Where the tag of an inherited file stands, and the highest one; other files have 0.
+/// Bit position of the tag of an adopted segment in a file number. The tag is 0 for other files.
 const TAG_SHIFT: u32 = 32;
 const TAG_MAX: u64 = (1 << (LEVEL_SHIFT - TAG_SHIFT)) - 1;
-/// Most times that are counted.
+/// Highest compaction level that a file number can encode.
 pub(crate) const LEVEL_MAX: u8 = 0x7f;
 
-/// What a file says about itself.
+/// The header at the start of a journal file or compacted file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileHeader {
-    /// Format version.
     pub version: u16,
-    /// Its number: for a journal file its place among them.
+    /// The file number; for a journal file, its sequence number.
     pub sequence: u64,
-    /// Process start that wrote it.
+    /// Incarnation (process start counter) of the broker that wrote the file.
     pub incarnation: u32,
-    /// Log sequence number of its first frame. Frames of earlier files from this number on are
-    /// void: they were written by a group that failed.
+    /// Log sequence number of the file's first frame. Frames in earlier files with this number or a
+    /// higher one are invalid: their write or sync failed.
     pub start_lsn: u64,
-    /// The newest checkpoint when it was begun; 0 when there was none. Without one that is at
-    /// least as new, earlier journal files may be missing.
+    /// Id of the newest checkpoint when the file was created; 0 if none. Recovery needs a
+    /// checkpoint at least this new, because earlier journal files may have been deleted.
     pub checkpoint: u64,
-    /// Topic of the frame before that one, so that the last frame of the file before has a witness;
-    /// [`NO_TOPIC`](crate::format::frame::NO_TOPIC) if there was none.
+    /// Topic of the last frame before this file, so that recovery can attribute damage at the end
+    /// of the previous file. [`NO_TOPIC`](crate::format::frame::NO_TOPIC) if there is none.
     pub previous: u32,
-    /// Whether that frame has extras.
+    /// Whether the last frame before this file has extras.
     pub previous_extras: bool,
-    /// Which running of the machine wrote it; zeros when that is not known.
+    /// The kernel's boot id when the file was written; zeros if unknown.
     pub boot: [u8; 16],
 }
 
 impl FileHeader {
-    /// Bytes as they stand in the file.
     pub(crate) fn encode(&self) -> [u8; FILE_HEADER_LEN] {
         let mut bytes = [0; FILE_HEADER_LEN];
         bytes[..8].copy_from_slice(MAGIC);
@@ -67,7 +63,8 @@ impl FileHeader {
         bytes
     }
 
-    /// Reads a header; `None` when magic or checksum do not hold. The version may be any.
+    /// Decodes a file header of any format version. Returns `None` if the magic number or checksum
+    /// is wrong.
     pub(crate) fn decode(bytes: &[u8; FILE_HEADER_LEN]) -> Option<FileHeader> {
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
@@ -86,12 +83,13 @@ impl FileHeader {
     }
 }
 
-/// The number of a compacted file whose messages were compacted `level` times.
+/// Builds the number of a compacted file from its compaction level and a counter.
 pub(crate) const fn compacted_number(level: u8, count: u64) -> u64 {
     COMPACTED | (level as u64) << LEVEL_SHIFT | count & ((1 << TAG_SHIFT) - 1)
 }
 
-/// The number that file `number` of another log has here, where it is the `count`th beside the journal.
+/// Returns the local number for segment `number` adopted from another log. Its tag is derived from
+/// the counter `count`.
 pub(crate) fn inherited_number(number: u64, count: u64) -> u64 {
     COMPACTED | written_as(number) | (count % TAG_MAX + 1) << TAG_SHIFT
 }
@@ -100,12 +98,13 @@ fn tag(number: u64) -> u64 {
     if is_journal(number) { 0 } else { number >> TAG_SHIFT & TAG_MAX }
 }
 
-/// Whether another log has written file `number`.
+/// Returns whether file `number` was adopted from another log.
 pub(crate) fn is_inherited(number: u64) -> bool {
     tag(number) > 0
 }
 
-/// The number that the checksums of file `number` begin with.
+/// Returns the number under which a file was originally written, which seeds its checksums. It
+/// differs from `number` only for adopted segments.
 pub(crate) fn written_as(number: u64) -> u64 {
     let untagged = number & !(TAG_MAX << TAG_SHIFT);
     match level_and_count(untagged) {
@@ -115,51 +114,50 @@ pub(crate) fn written_as(number: u64) -> u64 {
     }
 }
 
-/// Whether file `number` is a journal file.
+/// Returns whether `number` is that of a journal file rather than a compacted file.
 pub(crate) fn is_journal(number: u64) -> bool {
     number < COMPACTED
 }
 
-/// How often the messages of file `number` were compacted, and its count.
+/// Splits a file number into its compaction level and its counter.
 pub(crate) fn level_and_count(number: u64) -> (u8, u64) {
     let level = if is_journal(number) { 0 } else { (number >> LEVEL_SHIFT) as u8 & LEVEL_MAX };
     (level, if is_inherited(number) { tag(number) } else { number & ((1 << LEVEL_SHIFT) - 1) })
 }
 
-/// Path of file `number`.
 pub(crate) fn file_path(dir: &Path, number: u64) -> PathBuf {
     let kind = if is_journal(number) { "journal" } else { "compacted" };
     dir.join(format!("{kind}-{:020}.log", number & !COMPACTED))
 }
 
-/// Path of the journal file that is being made and has no place among the others yet.
+/// Returns the temporary path of a new journal file, used until all earlier files are durable.
 pub(crate) fn journal_new_path(dir: &Path) -> PathBuf {
     dir.join("journal.new")
 }
 
-/// Path of a journal file that is being copied; nothing in it counts.
+/// Returns the temporary path used while copying a journal file. Recovery ignores its contents.
 pub(crate) fn journal_copy_path(dir: &Path) -> PathBuf {
     dir.join("journal.copy")
 }
 
-/// Path of the file that is kept for a full disk.
+/// Returns the path of the file that reserves space for a journal file on a full disk.
 pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
     dir.join("journal.reserve")
 }
 
-/// Path under which what was journal file `sequence` waits to be used again, or one that never was any
-/// waits to be used.
+/// Returns the path of a spare file that awaits reuse as a journal file.
 pub(crate) fn spare_path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("journal-{sequence:020}.spare"))
 }
 
-/// Number of the file that has such a name; `None` for any other file.
+/// Parses the file number from the name of a journal or compacted file. Returns `None` for other
+/// files.
 pub(crate) fn file_number(path: &Path) -> Option<u64> {
     let compacted = number_in(path, "compacted-", ".log").map(|number| number | COMPACTED);
     compacted.or_else(|| number_in(path, "journal-", ".log"))
 }
 
-/// Whether a spare file has such a name.
+/// Returns whether `path` names a spare journal file.
 pub(crate) fn is_spare(path: &Path) -> bool {
     path.extension().is_some_and(|end| end == "spare")
 }

@@ -1,8 +1,7 @@
-//! Taking numbers and texts off the front of bytes.
-//!
-//! Law: `None` when they are too short; never a panic, never more memory than they have.
+//! A little-endian reader over a byte slice. Every method returns `None` on truncated input instead
+//! of panicking.
 
-/// What is left to read.
+/// A cursor over the bytes that remain to be decoded.
 pub(crate) struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
@@ -38,7 +37,7 @@ impl<'a> Input<'a> {
         Some(bytes)
     }
 
-    /// A text, with its length before it.
+    /// Reads a length-prefixed UTF-8 string.
     pub(crate) fn text(&mut self) -> Option<String> {
         let len = self.u32()? as usize;
         String::from_utf8(self.bytes(len)?.to_vec()).ok()

@@ -1,16 +1,19 @@
-//! Whose frames have a topic's messages: a branch shares those of the topic that it was made of.
+//! Branch lineage. A branch (a zero-copy fork of a topic) shares its source's frames, so each
+//! offset range maps to the topic id that its frames carry.
 //!
-//! Law: each offset of a topic is in the frames of one topic, and stays there wherever they are copied to.
+//! Invariant: an offset's frames keep that topic id when they are compacted.
 
 use crate::format::input::Input;
 use danube_core::TopicId;
 use std::sync::Arc;
 
-/// Topics whose frames a branch shares, each with the offset at which they end; in order.
+/// The ancestor topics whose frames a branch shares, each with the offset at which the shared range
+/// ends, in ascending order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Lineage(Arc<[(u64, TopicId)]>);
 
-/// A topic with its lineage.
+/// A topic id with its branch lineage, which together identify the frames that hold the topic's
+/// messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Whose {
     pub topic: TopicId,
@@ -18,25 +21,26 @@ pub(crate) struct Whose {
 }
 
 impl From<TopicId> for Whose {
-    /// One that is no branch.
+    /// Creates the value for a topic that is not a branch.
     fn from(topic: TopicId) -> Whose {
         Whose { topic, lineage: Lineage::default() }
     }
 }
 
 impl Whose {
-    /// The topic whose frames have `offset`, and the offset at which that ends.
+    /// Returns the topic id carried by the frame that holds `offset`, and the offset at which that
+    /// topic's range ends.
     pub(crate) fn framed_by(&self, offset: u64) -> (TopicId, u64) {
         let shared = self.lineage.0.iter().find(|(end, _)| offset < *end);
         shared.map_or((self.topic, u64::MAX), |(end, topic)| (*topic, *end))
     }
 
-    /// Whether frames of `topic` may have anything of this one.
+    /// Returns whether `topic` is this topic or an ancestor whose frames it shares.
     pub(crate) fn includes(&self, topic: u32) -> bool {
         self.topic.0 == topic || self.lineage.0.iter().any(|(_, shared)| shared.0 == topic)
     }
 
-    /// The lineage of a branch that has what this one has below `end`.
+    /// Returns the lineage of a new branch that shares this topic's offsets below `end`.
     pub(crate) fn branch(&self, end: u64) -> Lineage {
         let below = self.lineage.0.iter().take_while(|(until, _)| *until < end).copied();
         let last = end.checked_sub(1).map(|last| (end, self.framed_by(last).0));
@@ -45,18 +49,17 @@ impl Whose {
 }
 
 impl Lineage {
-    /// Whether it is that of no branch.
+    /// Returns whether the topic shares no frames with an ancestor.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Topics with the offsets from which on, and up to which, their frames are shared.
+    /// Iterates over the shared ranges as (ancestor topic, first offset, end offset).
     pub(crate) fn shares(&self) -> impl Iterator<Item = (TopicId, u64, u64)> {
         let begins = std::iter::once(0).chain(self.0.iter().map(|(end, _)| *end));
         begins.zip(self.0.iter()).map(|(begin, (end, topic))| (*topic, begin, *end))
     }
 
-    /// Adds its bytes to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend((self.0.len() as u32).to_le_bytes());
         for (end, topic) in &*self.0 {
@@ -65,7 +68,7 @@ impl Lineage {
         }
     }
 
-    /// Reads one that is not empty.
+    /// Decodes a lineage. Returns `None` if it is empty or malformed.
     pub(crate) fn decode(input: &mut Input<'_>) -> Option<Lineage> {
         let mut shared = Vec::new();
         for _ in 0..input.u32()? {
@@ -76,22 +79,20 @@ impl Lineage {
     }
 }
 
-/// What a frame of that kind says: its topic begins with what another one has.
+/// The payload of a branch frame, which starts a topic with the messages of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Branch {
-    /// The other one.
     pub source: TopicId,
     /// One past the last offset that is shared.
     pub end: u64,
 }
 
 impl Branch {
-    /// The payload of the frame.
     pub(crate) fn encode(self) -> Vec<u8> {
         [&self.source.0.to_le_bytes()[..], &self.end.to_le_bytes()].concat()
     }
 
-    /// Reads it back; `None` for anything else.
+    /// Decodes the payload of a branch frame. Returns `None` if it is malformed.
     pub(crate) fn decode(payload: &[u8]) -> Option<Branch> {
         let mut input = Input(payload);
         let branch = Branch { source: TopicId(input.u32()?), end: input.u64()? };

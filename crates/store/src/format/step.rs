@@ -1,7 +1,7 @@
-//! Progress records as bytes: the payload of a progress frame.
+//! Encodes subscription progress records (acks, failed deliveries, seeks), the payload of a
+//! progress frame.
 //!
-//! Law: what is encoded decodes to the same, and no bytes can make decoding panic or take more
-//! memory than they have themselves.
+//! Decoding never panics, and its memory use is proportional to the input.
 
 use crate::format::input::Input;
 use crate::format::task;
@@ -14,7 +14,6 @@ const MOVED: u8 = 3;
 const DELIVERED: u8 = 4;
 const DELAYED: u8 = 5;
 
-/// Bytes of `records`, one after the other.
 pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
     let mut out = Vec::with_capacity(records.len() * 24);
     for record in records {
@@ -54,7 +53,7 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
     out
 }
 
-/// The `count` records in `payload`; `None` unless they fill it exactly.
+/// Decodes `count` progress records. Returns `None` if `payload` is malformed or has trailing data.
 pub(crate) fn decode(payload: &[u8], count: u32) -> Option<Vec<ProgressRecord>> {
     let mut input = Input(payload);
     let mut records = Vec::new();
@@ -100,7 +99,8 @@ mod tests {
         ]
     }
 
-    /// The other steps' bytes are pinned with a whole journal, in `tests/format.rs`.
+    /// Pins the encoding of the two record types that the golden journal in `tests/format.rs` does
+    /// not cover.
     #[test]
     fn bytes_of_deliveries_and_delays_are_pinned() {
         let subscription = SubscriptionId(8);

@@ -1,6 +1,5 @@
-//! The steps of tasks as bytes, among the other progress records.
-//!
-//! Law: as theirs.
+//! Encodes the progress records that are specific to task queues: leases, saved state, keys and
+//! final outcomes.
 
 use crate::format::input::Input;
 use danube_core::delivery::records::{Ending, Keyed, Lease, Parked, Saved, TaskStep};
@@ -12,7 +11,7 @@ const LEASED: u8 = 6;
 const SAVED: u8 = 7;
 const KEYED: u8 = 8;
 const ENDED: u8 = 9;
-/// By their numbers.
+/// The final outcomes of a task, indexed by their stored code.
 const ENDINGS: [Ending; 4] =
     [Ending::Cancelled, Ending::Duplicate, Ending::DeadLettered, Ending::Dropped];
 

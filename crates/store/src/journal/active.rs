@@ -1,8 +1,7 @@
-//! One journal file being filled: how it is made, how it gets its name, how full it is.
+//! The journal file that is being written: its creation, renaming and space accounting.
 //!
-//! What this leaves to others: when the next one is due, and what its groups are.
-//!
-//! Law: `len` counts only groups that succeeded, and nothing is written where no room is reserved.
+//! Invariant: `len` covers only successful writes, and data is written only into preallocated
+//! space.
 
 use super::next::Blank;
 use crate::disk::DiskFile;
@@ -17,47 +16,49 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-/// Written behind each group in a file that is used again, so that its end looks like that of a
-/// new one: what of the file's previous life follows is then no torn write.
+/// Zeros written after each group in a recycled file, so that recovery does not mistake the stale
+/// data that follows for a torn write.
 pub(crate) static END: [u8; FRAME_HEADER_LEN] = [0; FRAME_HEADER_LEN];
 
-/// Bytes of zeros that are written ahead of what waits for a sync in a new file.
+/// Bytes of zeros written ahead of small synced writes in a new file, which makes later fsyncs
+/// cheaper.
 const AHEAD: u64 = 256 << 10;
-/// What is larger than this goes without them: the device takes longer for that anyhow.
+/// Maximum group size in bytes for which zeros are written ahead. For larger groups the data
+/// transfer dominates the fsync.
 const AHEAD_FOR_MAX: u64 = 16 << 10;
-/// What the operating system reads from the disk before it can change a part of it, in bytes.
+/// Page size in bytes. Writing part of an uncached page makes the kernel read it first.
 const PAGE: u64 = 4 << 10;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// A file that groups are written to.
+/// The journal file that the writer appends to.
 pub(crate) struct Active {
-    /// Its place among the journal files.
     pub sequence: u64,
-    /// Log sequence number of its first frame.
+    /// Log sequence number of the file's first frame.
     pub start_lsn: u64,
-    /// Its name, or what is to be its name.
+    /// The file's final path. It may still be under a temporary name.
     pub path: PathBuf,
-    /// Open for writing.
     pub file: Arc<dyn DiskFile>,
-    /// Bytes that count.
+    /// Length in bytes of the header and all successfully written frames.
     pub len: u64,
-    /// Bytes that are durable.
+    /// Length in bytes of the prefix that is durable.
     pub synced_len: u64,
-    /// Whether it was used before, and is not cut since.
+    /// Whether this is a recycled file, which has stale data after `len`.
     pub reused: bool,
-    /// Bytes that were written once, in a previous life or only with zeros.
+    /// Length of the prefix that has ever been written, including zeros and data from before
+    /// recycling.
     touched: u64,
-    /// Up to here there are zeros behind `len`, and the operating system has them in memory.
+    /// End of the zeros after `len` that are in the page cache.
     clean: u64,
-    /// Whether the last group was small and waited for a sync.
+    /// Whether the last group was small and waited for an fsync.
     small_before: bool,
-    /// The name that it has until it has its own.
+    /// The file's temporary path, until it is renamed.
     temporary: Option<PathBuf>,
     reserved: Reserved,
 }
 
 impl Active {
-    /// Makes journal file `sequence` with a header, out of `blank`, which has the name `temporary`.
+    /// Writes the header of journal file `sequence` into the preallocated file `blank`, which is at
+    /// the path `temporary`.
     pub(super) fn begin(
         shared: &Shared,
         sequence: u64,
@@ -97,17 +98,18 @@ impl Active {
         if let Err(error) = active.write_behind(0, vec![IoSlice::new(&header.encode())], len, false)
         {
             let _ = active.temporary.as_ref().map(|temporary| disk.remove(temporary));
-            return Err(AppendError::io("begin", &active.path, &error));
+            return Err(AppendError::io("write the header of", &active.path, &error));
         }
         Ok(active)
     }
 
-    /// Whether it has the name that a restart finds it by whatever happens.
+    /// Returns whether the file has its final name, so that recovery replays it even after a power
+    /// loss.
     pub(crate) fn is_named(&self) -> bool {
         self.temporary.is_none()
     }
 
-    /// Makes all of it durable.
+    /// Fsyncs the file if it has unsynced data.
     pub(crate) fn sync(&mut self) -> Result<(), AppendError> {
         if self.synced_len < self.len {
             let synced = self.file.sync_data();
@@ -117,7 +119,7 @@ impl Active {
         Ok(())
     }
 
-    /// What gives it its name, once its header is durable.
+    /// Returns a handle with which another thread can sync the file and give it its final name.
     pub(crate) fn naming(&self) -> Naming {
         Naming {
             file: Arc::clone(&self.file),
@@ -126,27 +128,25 @@ impl Active {
         }
     }
 
-    /// Gives it its name, once its header is durable.
+    /// Renames the file to its final name. Its header must be durable.
     pub(crate) fn name(&mut self, shared: &Shared) -> Result<(), AppendError> {
         self.naming().carry_out(shared)?;
         self.has_name();
         Ok(())
     }
 
-    /// Takes note that it has its name.
+    /// Records that the file has been renamed to its final name.
     pub(super) fn has_name(&mut self) {
         self.temporary = None;
     }
 
-    /// Writes `group`, which a sync will follow if `synced`. On an error any part of it may be in
-    /// the file.
+    /// Writes `group`; `synced` says whether an fsync will follow. On an error, any part of it may
+    /// be in the file.
     ///
-    /// Zeros are written behind it. In a file that is used again, so that its end can be told, and to the
-    /// end of the page: of one that is written in part the operating system would read the rest from the
-    /// disk first, for a third of what a small group's sync takes. And a file system that has only
-    /// reserved what is written has to note that it is there now, which makes the sync a fifth longer; so
-    /// where one small group after the other waits for a sync, zeros are written far ahead, and the next
-    /// ones only overwrite them.
+    /// Zeros follow the group for three reasons. In a recycled file they mark the end of valid
+    /// data. They fill the last page, which the kernel would otherwise read first, at a third of
+    /// the cost of a small fsync. And writing into preallocated space makes an fsync about 20%
+    /// slower than overwriting, so a series of small synced groups writes zeros far ahead.
     pub(crate) fn write(&mut self, group: &Group, synced: bool) -> io::Result<()> {
         let end = self.len + group.len();
         let small = synced && group.len() <= AHEAD_FOR_MAX;
@@ -156,7 +156,7 @@ impl Active {
         Ok(())
     }
 
-    /// Writes `slices`, which end at `end`, to `at`, with zeros behind them.
+    /// Writes `slices` to the byte range `at..end`, followed by zero padding.
     fn write_behind<'a>(
         &mut self,
         at: u64,
@@ -173,7 +173,8 @@ impl Active {
         Ok(())
     }
 
-    /// How many zeros to write behind what ends at `end`, and is one of many small groups or not.
+    /// Returns how many zeros to write after byte offset `end`. `small` is set during a series of
+    /// small synced groups.
     fn zeros_behind(&self, end: u64, small: bool) -> usize {
         let least = if self.reused { END.len() as u64 } else { 0 };
         let room = if self.reserved.is_certain() { self.reserved.room(end, 0) } else { least };
@@ -187,27 +188,29 @@ impl Active {
         zeros.min(room) as usize
     }
 
-    /// Whether `end` is within what the file system has reserved.
+    /// Returns whether the file is preallocated up to byte offset `end`.
     pub(super) fn has_room_to(&self, end: u64) -> bool {
         self.reserved.is_certain() && self.reserved.room(0, 0) >= end
     }
 
-    /// Takes note that all up to `end` is written.
+    /// Advances the valid length to `end` after a successful write.
     pub(super) fn has_now(&mut self, end: u64) {
         (self.len, self.touched, self.small_before) = (end, self.touched.max(end), false);
     }
 
-    /// Whether a restart would have to look at it.
+    /// Returns whether the file has no frames.
     pub(crate) fn is_empty(&self) -> bool {
         self.len <= FILE_HEADER_LEN as u64
     }
 
-    /// Where a group of `bytes` ends, with what has to stand behind it.
+    /// Returns the byte offset at which a group of `bytes` would end, including the end marker of a
+    /// recycled file.
     pub(crate) fn end_of(&self, bytes: u64) -> u64 {
         self.len + bytes + if self.reused { END.len() as u64 } else { 0 }
     }
 
-    /// Sees to it that there is room for `bytes`, and for what such a priority leaves to others.
+    /// Preallocates space for `bytes` more, plus the headroom that `priority` must leave for more
+    /// important writes.
     pub(crate) fn extend(
         &mut self,
         shared: &Shared,
@@ -218,19 +221,19 @@ impl Active {
         let (end, max) = (self.end_of(bytes), shared.tuned.file_bytes_max());
         let mut wanted = end.saturating_add(priority.leaves(options));
         if shared.reserve.load(Acquire) >= reserve_bytes(options) {
-            // What comes after the file is full has the one in reserve.
+            // The reserve file provides the headroom once this file is full.
             wanted = wanted.min(max.max(end));
         }
         let reserved = self.reserved.extend(&*self.file, wanted, max);
-        reserved.map_err(|error| AppendError::io("make room in", &self.path, &error))
+        reserved.map_err(|error| AppendError::io("allocate space in", &self.path, &error))
     }
 
-    /// Bytes that such a priority may take as it is.
+    /// Returns the bytes that writes of `priority` can use without growing the file.
     pub(crate) fn room(&self, shared: &Shared, priority: Priority) -> u64 {
         self.reserved.room(self.end_of(0), priority.leaves(&shared.options))
     }
 
-    /// Gives back what was reserved and not used, unless the file can be used again.
+    /// Truncates unused preallocated space, unless the file can be recycled at its current size.
     pub(crate) fn trim(&self, shared: &Shared) {
         if shared.options.spare_files_max == 0 || !self.reserved.is(shared.tuned.file_bytes_max()) {
             let _ = self.file.set_len(self.len);
@@ -238,7 +241,7 @@ impl Active {
     }
 }
 
-/// What there is to do for a file to have its name whatever happens.
+/// The deferred rename of a journal file from its temporary name to its final name.
 pub(crate) struct Naming {
     file: Arc<dyn DiskFile>,
     temporary: Option<PathBuf>,
@@ -246,17 +249,18 @@ pub(crate) struct Naming {
 }
 
 impl Naming {
-    /// Makes durable what the file has.
+    /// Fsyncs the file that is to be renamed.
     pub(crate) fn sync(&self) -> Result<(), AppendError> {
         self.file.sync_data().map_err(|error| AppendError::io("sync", &self.path, &error))
     }
 
-    /// Gives it the name, if it has not got it.
+    /// Renames the file and syncs the directory. Does nothing if the file already has its final
+    /// name.
     pub(crate) fn carry_out(&self, shared: &Shared) -> Result<(), AppendError> {
         let Some(temporary) = &self.temporary else { return Ok(()) };
         let Shared { disk, options, .. } = shared;
         let named = disk.rename(temporary, &self.path).and_then(|()| disk.sync_dir(&options.dir));
-        named.map_err(|error| AppendError::io("name", &self.path, &error))
+        named.map_err(|error| AppendError::io("rename the new journal file to", &self.path, &error))
     }
 }
 
@@ -266,7 +270,7 @@ mod tests {
     use crate::disk::{Disk, OsDisk};
     use proptest::prelude::*;
 
-    /// Bytes of the file, each of them once 255.
+    /// Size of the test file, which is initially filled with 255.
     const BYTES: usize = 5 * PAGE as usize;
 
     proptest! {

@@ -1,7 +1,7 @@
-//! Waiting for the device beside the writing.
+//! Runs fsyncs and other slow file operations concurrently with journal writes.
 //!
-//! Law: a sync says of the bytes that were there when it began, and of nothing that came later; and
-//! whoever relies on them waits for it, because the kernel tells only one caller that it has failed.
+//! A background sync covers only the bytes written before it started. Code that relies on those
+//! bytes must join it, because the kernel reports a failed fsync to only one caller.
 
 use super::Journal;
 use super::active::Active;
@@ -16,18 +16,18 @@ use std::thread::{Builder, JoinHandle};
 type Done = Result<(), AppendError>;
 type Work = Box<dyn FnOnce() -> Done + Send>;
 
-/// Something that takes as long as the device does.
+/// A blocking file operation that runs on its own thread.
 pub(super) struct Beside {
     path: PathBuf,
-    /// What is to be done, until somebody begins with it.
+    /// The operation, until a thread takes it.
     work: Arc<Mutex<Option<Work>>>,
-    /// The thread that does it; none where there is no background, or no thread to be had.
+    /// The thread; `None` if background threads are disabled or spawning failed.
     running: Option<JoinHandle<Done>>,
 }
 
 impl Beside {
-    /// Begins with `work` on file `path`: on a thread of its own if `background`, else in
-    /// [`wait`](Self::wait).
+    /// Starts `work` for the file `path`. It runs on a new thread if `background` is set, and
+    /// otherwise in [`wait`](Self::wait).
     pub fn begin(
         path: PathBuf,
         background: bool,
@@ -41,24 +41,24 @@ impl Beside {
         Beside { path, work, running: running.flatten() }
     }
 
-    /// Whether waiting for it takes no time.
+    /// Returns whether the thread has finished, so that `wait` will not block.
     pub fn is_done(&self) -> bool {
         self.running.as_ref().is_some_and(JoinHandle::is_finished)
     }
 
-    /// Whether somebody is at it.
+    /// Returns whether the thread is still running.
     pub fn is_running(&self) -> bool {
         self.running.as_ref().is_some_and(|running| !running.is_finished())
     }
 
-    /// Waits for it.
+    /// Waits for the operation to finish, running it here if it has no thread.
     ///
     /// # Errors
-    /// What the work has failed with; nothing that it was to make durable can be relied on then.
+    /// Returns the operation's error. The data that it was to sync cannot be trusted.
     pub fn wait(self) -> Done {
         let Some(running) = self.running else { return carry_out(&self.work) };
         running.join().unwrap_or_else(|_| {
-            let error = io::Error::other("the thread that does it panicked");
+            let error = io::Error::other("the sync thread panicked");
             Err(AppendError::io("sync", &self.path, &error))
         })
     }
@@ -69,50 +69,51 @@ fn carry_out(work: &Mutex<Option<Work>>) -> Done {
     work.map_or(Ok(()), |work| work())
 }
 
-/// What the active file had when a sync began beside its writing.
+/// A background fsync of the active journal file, with the position that it covers.
 pub(super) struct BackgroundSync {
-    /// Bytes that counted.
+    /// The file's valid length when the sync started.
     len: u64,
-    /// Log sequence number of the frame that came next.
+    /// The next log sequence number when the sync started.
     next_lsn: u64,
     sync: Beside,
 }
 
 impl BackgroundSync {
-    /// Whether waiting for it takes no time.
+    /// Returns whether the sync has finished, so that `wait` will not block.
     pub fn is_done(&self) -> bool {
         self.sync.is_done()
     }
 
-    /// Waits for it; where that succeeds the caller makes durable what came later too.
+    /// Waits for the sync. The caller must still sync any data written after it started.
     ///
     /// # Errors
-    /// [`AppendError::Io`].
+    /// Returns [`AppendError::Io`] if the sync failed.
     pub fn wait(self) -> Done {
         self.sync.wait()
     }
 }
 
 impl Journal {
-    /// Begins to make durable what is not, if that is much: so that little has to be kept in
-    /// memory, and whoever waits for a sync waits for little. The next frame will be `next_lsn`.
+    /// Starts a background sync if the unsynced data has reached `unsynced_bytes_max`. This bounds
+    /// memory use and the latency of the next blocking sync.
     pub(crate) fn sync_beside(&mut self, next_lsn: u64) {
         self.begin_part(next_lsn, self.shared.tuned.unsynced_bytes_max());
     }
 
-    /// Takes note of what such a sync has done, and begins another if anything is not durable.
+    /// Collects the result of a finished background sync, and starts another if any data is
+    /// unsynced.
     pub(crate) fn sync_soon(&mut self, next_lsn: u64) {
         let is_done = self.previous.as_ref().is_some_and(Previous::is_done)
             || self.part.as_ref().is_some_and(BackgroundSync::is_done);
         if is_done {
-            // What failed is written again by the caller.
+            // After a failure, the caller rewrites the affected frames.
             let _ = self.finish_sync();
         }
         self.begin_part(next_lsn, 1);
     }
 
     fn begin_part(&mut self, next_lsn: u64, bytes_min: u64) {
-        // One without a name becomes durable after the file before it.
+        // A file under its temporary name is synced only after the previous file.
         if self.part.is_some() || self.previous.is_some() || self.unsafe_frames {
             return;
         }
@@ -126,8 +127,8 @@ impl Journal {
         }
     }
 
-    /// Takes note of what such a sync has done, and waits for that if it has to. On an error the
-    /// active file is left.
+    /// Waits for the background sync of the active file, if any, and records its result. On an
+    /// error the active file is abandoned.
     pub(super) fn finish_background_sync(&mut self) -> Result<(), AppendError> {
         let Some(BackgroundSync { len, next_lsn, sync }) = self.part.take() else { return Ok(()) };
         let synced = sync.wait();
@@ -140,7 +141,7 @@ impl Journal {
             }
             Err(error) => {
                 let sequence = active.sequence;
-                tracing::warn!(%error, "journal file failed to sync; going on in a new one");
+                tracing::warn!(%error, "journal file failed to sync; switching to a new file");
                 self.active = None;
                 self.all_unsafe(sequence);
                 Err(error)

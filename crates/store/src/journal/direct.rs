@@ -1,14 +1,10 @@
-//! Large batches that keep coming, written around the page cache.
+//! Writes large batches with direct I/O, bypassing the page cache.
 //!
-//! That cache takes a burst faster than the disk would. What lasts longer than a burst gets no further
-//! than the disk does anyhow; and then the copy into the cache, and the work of writing back from
-//! there, are more than all else that the log does with a large batch. Where a sync follows at once,
-//! the cache is no help either. Small writes stay with it: they are cheap there, and read again soon.
-//!
-//! What this leaves to others: what is written, and where. It is durable after a sync, as any other.
-//!
-//! Law: the file has the same bytes as after an ordinary write, but for zeros behind them where room is
-//! reserved; and where the disk turns out slow, its lateness is a twentieth of the time at most.
+//! The page cache absorbs a burst faster than the disk. Under sustained load, or when an fsync
+//! follows at once, it only adds a copy and writeback, which cost more than all other work on a
+//! large batch. Small writes stay buffered: they are cheap and soon read again. Direct writes
+//! produce the same bytes, apart from zero padding, and still need an fsync. On a slow disk they
+//! are suspended, so that their extra latency is at most 5% of the time.
 
 use super::active::{Active, END};
 use crate::disk::DIRECT_ALIGN;
@@ -19,33 +15,34 @@ use danube_core::Tick;
 use std::io;
 use std::time::Duration;
 
-/// A group is large if it could be so many of the least batches.
+/// A group is written directly only if it has at least this many times `direct_batch_bytes_min`.
 const GROUP_BATCHES: u64 = 2;
-/// Larger ones are not gathered in memory, in bytes.
+/// Maximum group size in bytes for a direct write, which copies the group into an aligned buffer.
 const GROUP_BYTES_MAX: u64 = 8 << 20;
-/// What comes in so many bytes per millisecond is no burst.
+/// Write rate in bytes per millisecond below which the load does not count as a burst.
 const CALM_BYTES_PER_MS: u64 = 64 << 10;
-/// What a write may take, and what it may take more for each mebibyte.
+/// Expected latency of a direct write, and the additional latency expected per MiB.
 const USUAL: Duration = Duration::from_millis(1);
-/// So much later than that, less what others were earlier, the disk is slow.
+/// Accumulated latency above the expected value at which direct writes are suspended.
 const LATE_MAX: Duration = Duration::from_millis(20);
-/// For so many times as long as it was late, there is none.
+/// Direct writes are suspended for this many times the accumulated excess latency.
 const LATE_SHARE: u64 = 20;
 
-/// How full the cache may be of what was written lately.
+/// Tells sustained load from a burst with a leaky bucket, and tracks whether direct writes are
+/// slow.
 #[derive(Debug, Default)]
 struct Burst {
     bytes: u64,
     seen: Tick,
-    /// How late writes past the cache were.
+    /// Accumulated latency of direct writes above the expected value.
     late: Duration,
-    /// None of them before.
+    /// Direct writes are suspended until this time.
     not_before: Tick,
 }
 
 impl Burst {
-    /// Takes note of `bytes` that are to be written now. Whether that lasts longer than a burst of
-    /// `bytes_max`, as far as the disk is quick.
+    /// Records a write of `bytes`. Returns whether the load is sustained, that is, has exceeded a
+    /// burst of `bytes_max`.
     fn lasts(&mut self, bytes: u64, bytes_max: u64, now: Tick) -> bool {
         let calm_ms = now.0.saturating_sub(self.seen.0);
         self.seen = now;
@@ -54,7 +51,8 @@ impl Burst {
         self.bytes >= bytes_max
     }
 
-    /// Takes note that `bytes` past the cache `took` so long.
+    /// Records the latency of a direct write of `bytes`, and suspends direct writes if the disk is
+    /// slow.
     fn took(&mut self, bytes: u64, took: Duration, now: Tick) {
         let usual = USUAL + USUAL * u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
         self.late = (self.late + took).saturating_sub(usual);
@@ -70,28 +68,28 @@ impl Burst {
     }
 }
 
-/// What is needed for such writes.
+/// Decides which groups to write with direct I/O, and writes them.
 #[derive(Debug)]
 pub(super) struct Direct {
     burst: Burst,
-    /// What is gathered; between two writes the end of a file that is no whole unit.
+    /// The aligned write buffer. Between writes it holds the file's last partial block.
     buffer: AlignedBuffer,
-    /// How long the active file was, if that is its end.
+    /// The file length for which `buffer` holds the last partial block, if any.
     end_at: Option<u64>,
 }
 
 impl Direct {
-    /// Before anything is written.
     pub fn new() -> Direct {
         Direct { burst: Burst::default(), buffer: AlignedBuffer::with_capacity(0), end_at: None }
     }
 
-    /// Another file is the active one now.
+    /// Invalidates the buffered partial block after the journal has switched files.
     pub fn another_file(&mut self) {
         self.end_at = None;
     }
 
-    /// Whether `group`, which a sync will follow if `synced`, is better written past the cache.
+    /// Returns whether `group` should be written with direct I/O. `synced` says whether an fsync
+    /// will follow.
     pub fn suits(&mut self, group: &Group, synced: bool, options: &StoreOptions) -> bool {
         let (bytes, least, now) =
             (group.len(), options.direct_batch_bytes_min, options.clock.tick());
@@ -101,8 +99,8 @@ impl Direct {
         large && (synced || lasts) && self.burst.is_quick(now)
     }
 
-    /// Writes `group` to `active`; on an error any part of it may be in the file. `None`: it has to be
-    /// an ordinary write, and nothing is done.
+    /// Writes `group` to `active` with direct I/O. Returns `None` without writing if the caller
+    /// must use a buffered write. On an error, any part of the group may be in the file.
     pub fn write(
         &mut self,
         active: &mut Active,

@@ -1,21 +1,17 @@
-//! One vectored write in the making.
-//!
-//! What is small is copied side by side; what is large stays where it is and is only pointed to, so
-//! it is not copied on its way to the kernel.
-//!
-//! Law: the slices are what was added, in that order.
+//! Assembles one vectored write. Small pieces are copied into a contiguous buffer; large ones are
+//! referenced without copying.
 
 use bytes::Bytes;
 use std::io::IoSlice;
 use std::ops::Range;
 
-/// Bytes from which on something is pointed to instead of copied: below that one more slice costs
+/// Size in bytes from which a piece is referenced instead of copied. Below it, an extra slice costs
 /// the kernel more than the copy.
 const SHARE_MIN: usize = 2 << 10;
-/// Memory kept when there is nothing to do, in bytes.
+/// Buffer capacity in bytes that is retained while the writer is idle.
 const KEEP_MAX: usize = 256 << 10;
 
-/// Bytes to be written one after the other.
+/// An ordered list of byte slices for one vectored write.
 #[derive(Debug, Default)]
 pub(crate) struct Gather {
     arena: Vec<u8>,
@@ -30,12 +26,11 @@ enum Part {
 }
 
 impl Gather {
-    /// Bytes so far.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
-    /// Adds a copy of `bytes`.
+    /// Appends a copy of `bytes`.
     pub(crate) fn copy(&mut self, bytes: &[u8]) {
         let begin = self.arena.len();
         self.arena.extend_from_slice(bytes);
@@ -47,7 +42,7 @@ impl Gather {
         self.len += bytes.len() as u64;
     }
 
-    /// Adds `bytes`, sharing them if they are many.
+    /// Appends `bytes` by reference if they are large, and by copy otherwise.
     pub(crate) fn share(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARE_MIN {
             self.copy(bytes);
@@ -57,7 +52,7 @@ impl Gather {
         }
     }
 
-    /// The bytes as slices for one write.
+    /// Returns the contents as slices for one vectored write.
     pub(crate) fn slices(&self) -> Vec<IoSlice<'_>> {
         self.parts
             .iter()
@@ -68,7 +63,7 @@ impl Gather {
             .collect()
     }
 
-    /// Begins anew; memory that a large write took is kept if the next one is `due` already.
+    /// Empties the buffer. Keeps a large allocation only if another write is already `due`.
     pub(crate) fn clear(&mut self, due: bool) {
         self.arena.clear();
         self.parts.clear();

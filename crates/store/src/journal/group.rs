@@ -1,14 +1,12 @@
-//! The frames of a group, ready for the disk.
-//!
-//! Law: nothing is done here record by record: a batch is laid out and its checksum known when it
-//! comes.
+//! The encoded frames of one group commit. Batches arrive already encoded and checksummed, so there
+//! is no per-record work here.
 
 use crate::format::batch::RecordBatch;
 use crate::format::frame::FrameHeader;
 use crate::journal::gather::Gather;
 use std::io::IoSlice;
 
-/// The frames of a group.
+/// The encoded frames of one group commit, written with a single vectored write.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     bytes: Gather,
@@ -16,18 +14,17 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Bytes so far.
+    /// Returns the size of the group in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.bytes.len()
     }
 
-    /// Frames so far.
+    /// Returns the number of frames in the group.
     pub(crate) fn frames(&self) -> u64 {
         self.frames
     }
 
-    /// Adds a frame of messages; length and checksum of `header` are filled in, and it is
-    /// returned.
+    /// Adds a message frame. Returns `header` with the payload length and checksum filled in.
     pub(crate) fn messages(
         &mut self,
         mut header: FrameHeader,
@@ -43,8 +40,8 @@ impl Group {
         header
     }
 
-    /// Adds a frame with `payload`; length and checksum of `header` are filled in, and it is
-    /// returned.
+    /// Adds a frame with an arbitrary `payload`. Returns `header` with the payload length and
+    /// checksum filled in.
     pub(crate) fn payload(
         &mut self,
         mut header: FrameHeader,
@@ -59,12 +56,12 @@ impl Group {
         header
     }
 
-    /// The bytes as slices for one write.
+    /// Returns the frames as slices for one vectored write.
     pub(crate) fn slices(&self) -> Vec<IoSlice<'_>> {
         self.bytes.slices()
     }
 
-    /// Makes room for the next group; memory for a large one is kept if that is `due` already.
+    /// Empties the group. Keeps a large allocation only if the next group is already `due`.
     pub(crate) fn clear(&mut self, due: bool) {
         self.bytes.clear(due);
         self.frames = 0;

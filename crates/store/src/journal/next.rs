@@ -1,11 +1,7 @@
-//! The file that comes after the active one: where it comes from, and that it is there in time.
+//! Provides the next journal file: a recycled spare, a new file or the reserve file.
 //!
-//! To give a file room the file system may have to read what is free, from a device that is busy with
-//! what is being written. So where much is written the next file is made while the active one is
-//! filled.
-//!
-//! Law: such a file has the temporary name and no header of its own, so a restart takes it for one
-//! that was never begun.
+//! Preallocation can stall on a busy device, so under heavy load the next file is created while the
+//! active one fills. Such a file has the temporary name and no header yet, so recovery discards it.
 
 use super::Journal;
 use super::active::END;
@@ -21,22 +17,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Groups of fewer bytes do not fill a file so fast that the next one is made early.
+/// Minimum group size in bytes at which the next journal file is created in advance.
 const EARLY_GROUP_BYTES: u64 = 16 << 10;
 
-/// A file with room and without a header.
+/// A preallocated file that is ready to become a journal file but has no header yet.
 pub(crate) struct Blank {
-    /// Open for writing.
     pub file: Arc<dyn DiskFile>,
-    /// How much room it has.
     pub reserved: Reserved,
-    /// Whether it was used before.
+    /// Whether the file is recycled and so contains stale data.
     pub reused: bool,
 }
 
 impl Blank {
-    /// One under the name `temporary` with room for a header and `bytes`: used before, new or, on a
-    /// full disk, the one in reserve.
+    /// Provides a file at `temporary` with space for a header and `bytes`. Uses a spare if
+    /// possible, then a new file, and on a full disk the reserve file.
     pub fn make(shared: &Shared, bytes: u64, temporary: &Path) -> io::Result<Blank> {
         Blank::make_early(shared, bytes, temporary).or_else(|error| {
             if !is_full(&error) {
@@ -47,10 +41,10 @@ impl Blank {
         })
     }
 
-    /// The same, but for the one in reserve.
+    /// Provides a spare or new file at `temporary`, without falling back to the reserve file.
     fn make_early(shared: &Shared, bytes: u64, temporary: &Path) -> io::Result<Blank> {
         let Shared { disk, options, .. } = shared;
-        // One that a failure left there.
+        // An earlier failure may have left the temporary file behind.
         let _ = disk.remove(temporary);
         let (most, reserve) = (shared.tuned.file_bytes_max(), reserve_bytes(options));
         let bytes = bytes + FILE_HEADER_LEN as u64;
@@ -77,15 +71,15 @@ impl Blank {
 fn reuse(shared: &Shared, spare: &Path, bytes: u64, temporary: &Path) -> io::Result<Blank> {
     let Shared { disk, options, .. } = shared;
     disk.rename(spare, temporary)?;
-    // It must not come back under its previous name with what is written to it now.
+    // Sync the rename, so that a power loss cannot leave new data under the old name.
     disk.sync_dir(&options.dir)?;
     let file = disk.open(temporary)?;
     let most = shared.tuned.file_bytes_max();
     match file.len()?.cmp(&most) {
-        // The process died in preparing it, or files were shorter then.
+        // A crash interrupted zero-filling, or the configured file size has grown.
         Ordering::Less => return Err(io::ErrorKind::UnexpectedEof.into()),
         Ordering::Equal => {}
-        // It was sealed, or got longer than it was to be.
+        // Sealing extended the file, or it grew beyond the configured size.
         Ordering::Greater => file.set_len(most)?,
     }
     let mut reserved = Reserved::of(most);
@@ -93,7 +87,7 @@ fn reuse(shared: &Shared, spare: &Path, bytes: u64, temporary: &Path) -> io::Res
     Ok(Blank { file, reserved, reused: true })
 }
 
-/// A blank file that is being made.
+/// The next journal file, being created in the background.
 pub(super) struct Next {
     blank: Arc<Mutex<Option<Blank>>>,
     made: Beside,
@@ -107,23 +101,23 @@ impl Next {
         let made = Beside::begin(path, shared.options.background, move || {
             match Blank::make_early(&common, 0, &temporary) {
                 Ok(blank) => *slot.lock() = Some(blank),
-                // It is tried again, and told, when the file is needed.
-                Err(error) => tracing::debug!(%error, "the next journal file is not ready early"),
+                // Creation is retried, and any error reported, when the file is needed.
+                Err(error) => tracing::debug!(%error, "failed to create the next journal file in advance"),
             }
             Ok(())
         });
         Next { blank, made }
     }
 
-    /// Waits for it.
+    /// Waits for the file. Returns `None` if it could not be created.
     fn wait(self) -> Option<Blank> {
         self.made.wait().ok().and_then(|()| self.blank.lock().take())
     }
 }
 
 impl Journal {
-    /// A blank file with room for `bytes` under the name `temporary`: the one that was made early, if
-    /// one was.
+    /// Returns the file that was created in advance, or else creates one at `temporary` with space
+    /// for `bytes`.
     pub(super) fn blank(&mut self, bytes: u64, temporary: &Path) -> io::Result<Blank> {
         match self.next.take().and_then(Next::wait) {
             Some(blank) => Ok(blank),
@@ -131,7 +125,8 @@ impl Journal {
         }
     }
 
-    /// Begins to make the file after the active one, if that fills fast: by groups of `bytes`.
+    /// Starts creating the next journal file if the active one is half full and the last group, of
+    /// `bytes`, was large.
     pub(super) fn make_next_early(&mut self, bytes: u64) {
         let options = &self.shared.options;
         let Some(active) = self.active.as_ref().filter(|active| active.is_named()) else { return };
@@ -142,7 +137,7 @@ impl Journal {
         }
     }
 
-    /// Does without the file that was made early.
+    /// Deletes the journal file that was created in advance, if any.
     pub(super) fn forget_next(&mut self) {
         if self.next.take().and_then(Next::wait).is_some() {
             let Shared { disk, options, .. } = &*self.shared;

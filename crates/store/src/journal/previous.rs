@@ -1,11 +1,10 @@
-//! A full journal file that is made durable while the next one is written already.
+//! Syncs a full journal file in the background while the next one is already being written.
 //!
-//! The next one has no name of its own until then. As long as the machine runs a restart takes it up
-//! all the same, so that what was acknowledged after the write is there after the death of the
-//! process; a power loss takes it as a whole. What waits for a sync waits for both files.
+//! Until the sync ends, the next file keeps its temporary name. Recovery replays it after a process
+//! crash and discards it after a power loss. Writes that need an fsync wait for both files.
 //!
-//! Law: there is at most one such file, so at most two are not durable. The next one gets its name only
-//! once all of this one, and its own header, is durable.
+//! Invariant: at most two journal files have unsynced data, and the next file is renamed only after
+//! the previous file and its own header are durable.
 
 use super::active::Active;
 use super::background::{BackgroundSync, Beside};
@@ -13,15 +12,15 @@ use crate::error::AppendError;
 use crate::shared::Shared;
 use std::sync::Arc;
 
-/// The file before the active one.
+/// A full journal file whose background sync has not been collected yet.
 pub(crate) struct Previous {
     active: Active,
     sync: Beside,
 }
 
 impl Previous {
-    /// Begins to make `active` durable, of which `part` may be on its way already; then the header of
-    /// `next`, and its name.
+    /// Starts a background task that waits for any running sync of `active`, syncs it, and then
+    /// syncs and renames `next`.
     pub(crate) fn begin(
         shared: &Arc<Shared>,
         active: Active,
@@ -31,7 +30,7 @@ impl Previous {
         let (full, path, naming) = (Arc::clone(&active.file), active.path.clone(), next.naming());
         let common = Arc::clone(shared);
         let sync = Beside::begin(active.path.clone(), shared.options.background, move || {
-            // The kernel tells only one of the two that a sync has failed.
+            // Join the earlier sync, because the kernel reports a failure to only one of the two.
             part.map_or(Ok(()), BackgroundSync::wait)?;
             full.sync_data().map_err(|error| AppendError::io("sync", &path, &error))?;
             naming.sync()?;
@@ -40,25 +39,24 @@ impl Previous {
         Previous { active, sync }
     }
 
-    /// Its sequence.
     pub(crate) fn sequence(&self) -> u64 {
         self.active.sequence
     }
 
-    /// Whether waiting for it takes no time.
+    /// Returns whether the background sync has finished, so that `wait` will not block.
     pub(crate) fn is_done(&self) -> bool {
         self.sync.is_done()
     }
 
-    /// Whether the device is at it still.
+    /// Returns whether the background sync is still running.
     pub(crate) fn is_running(&self) -> bool {
         self.sync.is_running()
     }
 
-    /// Waits until it, and header and name of the next one, are durable.
+    /// Waits until this file, and the header and name of the next file, are durable.
     ///
     /// # Errors
-    /// [`AppendError::Io`]: neither of the two can be relied on.
+    /// Returns [`AppendError::Io`] if a step failed. Neither file can be trusted then.
     pub(crate) fn wait(self, shared: &Shared) -> Result<(), AppendError> {
         self.sync.wait()?;
         self.active.trim(shared);

@@ -1,11 +1,8 @@
-//! What was acknowledged and is not durable yet, kept so that it can be written elsewhere.
+//! Rewrites acknowledged frames into a new journal file after a failed fsync.
 //!
-//! After a failed sync the kernel may have marked pages as written that are not, and may drop them,
-//! so that reading them back gives what was there before. So it is memory that they are written
-//! from; it holds what no sync has covered yet: what one that runs beside the writing is for, and what
-//! came meanwhile.
-//!
-//! Law: the copy of a frame differs from it only in the file that its checksum names.
+//! After such a failure the kernel may mark dirty pages clean and drop them, so the file cannot be
+//! read back reliably. Every acknowledged frame therefore stays in memory until a sync covers it. A
+//! rewritten frame differs from the original only in the file number that seeds its checksum.
 
 use super::active::{Active, END};
 use super::next::Blank;
@@ -21,39 +18,35 @@ use danube_core::TopicId;
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering::Release;
 
-/// Bytes gathered before they are written.
+/// Bytes to buffer per write while rewriting frames.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// A frame that was acknowledged before a sync.
+/// A frame that is acknowledged but not yet durable, kept in case the fsync fails.
 pub(crate) struct UnsyncedFrame {
-    /// Its header.
     pub header: FrameHeader,
-    /// What it holds.
     pub content: Content,
-    /// Where it is, if it holds messages.
+    /// The frame's current location, if it holds messages.
     pub batch: Option<Batch>,
 }
 
 /// Payload of an [`UnsyncedFrame`].
 pub(crate) enum Content {
-    /// Messages.
     Messages(RecordBatch),
-    /// Anything else.
+    /// The encoded payload of a frame that holds no messages.
     Payload(Vec<u8>),
 }
 
-/// A batch of messages that is elsewhere now.
+/// A batch of messages that was rewritten to a new journal file.
 pub(crate) struct Moved {
-    /// Whose.
     pub topic: TopicId,
-    /// What its index said.
+    /// The batch's old location.
     pub batch: Batch,
-    /// Byte in the new file.
+    /// The batch's byte offset in the new file.
     pub to: u64,
 }
 
-/// Writes `kept` to byte `at` of `file`, journal file `sequence`. Returns what moved and where the
-/// copies end.
+/// Writes `frames` at byte offset `at` of `file`, whose sequence number is `sequence`. Returns the
+/// relocated batches and the end offset.
 pub(crate) fn copy_frames(
     kept: &[UnsyncedFrame],
     file: &dyn DiskFile,
@@ -85,23 +78,23 @@ pub(crate) fn copy_frames(
 }
 
 impl Journal {
-    /// Writes what was acknowledged and is not durable into a new file. Until that has succeeded,
-    /// the old files are what a restart reads.
+    /// Rewrites all acknowledged but unsynced frames into a new journal file and syncs it. Until
+    /// this succeeds, recovery reads the old files.
     pub(super) fn rewrite(&mut self, next_lsn: u64) -> Result<(), AppendError> {
         let before = self.unsynced.first().map_or(Tip::default(), |kept| Tip::before(&kept.header));
         let tip = Tip { lsn: self.durable_lsn, ..before };
-        // Nobody else may be at work under the temporary name.
+        // Wait for any background task that uses the temporary name.
         self.forget_next();
         let bytes = self.unsynced.iter().map(|kept| kept.header.frame_len()).sum();
         let Shared { disk, options, .. } = &*self.shared;
-        // No restart takes it up under this name, whatever it has by then.
+        // Recovery ignores a file of this name, so a partial copy is harmless.
         let temporary = journal_copy_path(&options.dir);
         let blank = Blank::make(&self.shared, bytes, &temporary);
         let mut active =
             Active::begin(&self.shared, self.next_sequence, tip, blank, temporary.clone())?;
         let copied = copy_frames(&self.unsynced, &*active.file, active.len, active.sequence);
         let copied = copied.and_then(|copied| {
-            // The end of a group, as a reused file needs it.
+            // A recycled file needs an end marker.
             if active.reused {
                 active.file.write_at(copied.1, &mut [IoSlice::new(&END)])?;
             }
@@ -109,22 +102,22 @@ impl Journal {
         });
         let (moved, len) = copied.map_err(|error| {
             let _ = disk.remove(&temporary);
-            AppendError::io("write again what was not synced into", &active.path, &error)
+            AppendError::io("rewrite unsynced frames into", &active.path, &error)
         })?;
         (active.len, active.synced_len) = (len, len);
         active.name(&self.shared)?;
-        // What had the same place and no name.
+        // Delete an abandoned file with the same sequence number that never got its final name.
         let _ = disk.remove(&journal_new_path(&options.dir));
         let count = moved.len();
         self.relocate(&moved, active.sequence);
         self.shared.rewrites.fetch_add(1, Release);
-        tracing::warn!(path = %active.path.display(), frames = count, "wrote again what a failed sync left unsafe");
+        tracing::warn!(path = %active.path.display(), frames = count, "rewrote unsynced frames to a new journal file after a failed sync");
         self.all_durable(next_lsn);
         self.install(active);
         Ok(())
     }
 
-    /// Tells the topics where their batches are now.
+    /// Updates the topics' in-memory indexes with the new locations of rewritten batches.
     fn relocate(&self, moved: &[Moved], file: u64) {
         let topics = self.shared.topics.read();
         for Moved { topic, batch: was, to } in moved {

@@ -1,8 +1,7 @@
-//! From one journal file to the next.
+//! Rolls the journal from a full file to the next one, syncing the full file in the background if
+//! possible.
 //!
-//! What a full file has is made durable beside the writing of the next one, if nobody waits for it.
-//!
-//! Law: a file gets its name only once all that counts in the earlier ones is durable.
+//! Invariant: a file gets its final name only after all valid data in earlier files is durable.
 
 use super::active::Active;
 use super::background::BackgroundSync;
@@ -13,18 +12,21 @@ use crate::format::header::{FILE_HEADER_LEN, journal_new_path};
 use crate::journal::room::reserve_bytes;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-/// A file gets so many times as long as it is to be at most.
+/// Factor by which a journal file may exceed its configured size while the previous file is still
+/// syncing.
 const LONGEST: u64 = 2;
 
 impl Journal {
-    /// Sees to it that a group of `bytes` that begins at `tip` has a file to go to.
+    /// Ensures that there is an active file for a group of `bytes` starting at `tip`, rolling to a
+    /// new file if necessary.
     pub(crate) fn ready(&mut self, bytes: u64, tip: Tip) -> Result<(), AppendError> {
         let max = self.shared.tuned.file_bytes_max();
         let longest = max.saturating_mul(LONGEST);
-        // A file that is left has room held back, so the next one has to have as much.
+        // The current file has headroom for small writes, so roll only if the next file gets as
+        // much.
         let least = reserve_bytes(&self.shared.options) - FILE_HEADER_LEN as u64;
         if self.previous.as_ref().is_some_and(Previous::is_done) {
-            // If it failed, what it had is written again below.
+            // If the sync failed, the loop below rewrites the affected frames.
             let _ = self.finish_sync();
         }
         if self.part.as_ref().is_some_and(BackgroundSync::is_done) {
@@ -36,7 +38,7 @@ impl Journal {
             }
             match &self.active {
                 Some(active) if active.is_empty() || active.end_of(bytes) <= max => return Ok(()),
-                // The device is behind: better a longer file than that everybody waits for it.
+                // The device is behind. Let the file grow rather than block all writes.
                 Some(active)
                     if self.previous.as_ref().is_some_and(Previous::is_running)
                         && active.end_of(bytes) <= longest =>
@@ -48,7 +50,7 @@ impl Journal {
                 }
                 Some(_) => match self.begin(tip, least) {
                     Ok(next) => self.roll(next, tip.lsn)?,
-                    // It has what is held back for what is small, so it has to go on.
+                    // Stay on the current file, which still has the headroom for small writes.
                     Err(_) => return Ok(()),
                 },
                 None => {
@@ -65,8 +67,9 @@ impl Journal {
         Active::begin(&self.shared, self.next_sequence, tip, blank, temporary)
     }
 
-    /// Goes on in `next`. What the file before has is made durable beside that if nobody waits for
-    /// it. If it does not sync, what of it is not durable is remembered, and `next` is not used.
+    /// Makes `next` the active file. The current file is synced in the background if possible, and
+    /// otherwise here. If that sync fails, `next` is dropped and the unsynced frames are marked for
+    /// rewriting.
     pub(super) fn roll(&mut self, mut next: Active, lsn: u64) -> Result<(), AppendError> {
         let unsynced = |active: &mut Active| active.synced_len < active.len;
         if self.shared.can_defer
@@ -79,7 +82,8 @@ impl Journal {
         if self.sync(0, lsn).is_err() {
             return Ok(());
         }
-        // From here on the next file may have its name, and makes void what this one would get.
+        // Stop using the old file: once renamed, the next file's header invalidates any later
+        // frames in it.
         if let Some(full) = self.active.take() {
             full.trim(&self.shared);
         }
@@ -90,7 +94,7 @@ impl Journal {
     }
 
     pub(super) fn install(&mut self, active: Active) {
-        debug_assert!(!self.unsafe_frames, "they would be taken for durable after its first sync");
+        debug_assert!(!self.unsafe_frames, "frames from a failed sync must be rewritten before a new file is installed");
         let sequence = active.sequence;
         self.next_sequence = sequence.saturating_add(1);
         self.shared.counters.begun.fetch_add(1, Relaxed);
@@ -103,8 +107,8 @@ impl Journal {
         self.shared.wake.set();
     }
 
-    /// Waits for what is being made durable beside the writing. If that is the file before the active
-    /// one, that has its name then.
+    /// Waits for any background sync. If it was that of the previous file, the active file has its
+    /// final name afterwards.
     pub(super) fn finish_sync(&mut self) -> Result<(), AppendError> {
         let Some(previous) = self.previous.take() else { return self.finish_background_sync() };
         let sequence = previous.sequence();
@@ -112,7 +116,7 @@ impl Journal {
             return previous.wait(&self.shared).inspect_err(|_| self.all_unsafe(sequence));
         };
         if let Err(error) = previous.wait(&self.shared) {
-            tracing::warn!(%error, "a journal file cannot be relied on; going on in a new one");
+            tracing::warn!(%error, "background sync of a journal file failed; switching to a new file");
             self.next_sequence = active.sequence;
             self.all_unsafe(sequence);
             return Err(error);

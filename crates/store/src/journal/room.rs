@@ -1,12 +1,10 @@
-//! Room on the disk, asked for before anything is written.
+//! Preallocates disk space for the journal, so that a full disk rejects a group before any of it is
+//! written.
 //!
-//! Where a journal file cannot be reserved as a whole it grows step by step, and a group is written
-//! only where room is reserved for it. So a full disk refuses before it has taken half of a group,
-//! and the file stays in use. Part of what is reserved is held back from large appends, and part
-//! of that from small ones, so that progress goes on longest. For the day on which not even a new
-//! file can be begun there is one in reserve.
-//!
-//! Law: what only the reserve makes possible is small; it is made again as soon as there is room.
+//! A file that cannot be preallocated in full grows in steps. Large appends must leave some
+//! headroom and small appends half of it, so that acks keep working longest. A reserve file lets
+//! small writes continue when no new file can be created; it is recreated as soon as there is
+//! space.
 
 use crate::disk::{DiskFile, is_full};
 use crate::format::header::{FILE_HEADER_LEN, reserve_path};
@@ -18,31 +16,30 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-/// Bytes of the file in reserve, and of what large appends leave of any file.
+/// Size in bytes of the reserve file, and of the headroom that large appends must leave in a
+/// journal file.
 const RESERVE_BYTES: u64 = 512 << 10;
-/// How many times smaller than that the file in reserve may be.
+/// Maximum factor by which the reserve file may be smaller than its normal size.
 const SHRINK_MAX: u64 = 8;
-/// Frames up to this size are small, in bytes.
+/// Maximum frame size in bytes of a small append, which is still accepted on a nearly full disk.
 const SMALL_MAX: usize = 16 << 10;
-/// Bytes by which a file grows that could not be reserved as a whole, if there are that many.
+/// Growth step in bytes for a journal file that could not be preallocated in full.
 const STEP: u64 = 1 << 20;
 
-/// What a write is to the room that is left, by who has to give way first.
+/// The priority of a write when disk space runs out, lowest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
-    /// A large append.
+    /// An append of more than 16 KiB.
     Large,
-    /// A small append.
+    /// An append of at most 16 KiB.
     Small,
-    /// Progress, or a topic deleted or branched.
+    /// Subscription progress or topic metadata.
     Progress,
 }
 
 impl Priority {
-    /// All of them.
     pub(crate) const ALL: [Priority; 3] = [Priority::Large, Priority::Small, Priority::Progress];
 
-    /// That of `work`.
     pub(crate) fn of(work: &Work) -> Priority {
         match work {
             Work::Record { .. } | Work::Branch { .. } | Work::State { .. } => Priority::Progress,
@@ -51,7 +48,8 @@ impl Priority {
         }
     }
 
-    /// Bytes that it has to leave to others.
+    /// Returns the preallocated bytes that writes of this priority must leave for higher
+    /// priorities.
     pub(crate) fn leaves(self, options: &StoreOptions) -> u64 {
         let reserve = reserve_bytes(options);
         match self {
@@ -62,33 +60,33 @@ impl Priority {
     }
 }
 
-/// Bytes of the file in reserve.
+/// Returns the normal size of the reserve file in bytes.
 pub(crate) fn reserve_bytes(options: &StoreOptions) -> u64 {
     RESERVE_BYTES.min(options.file_bytes_max).max(FILE_HEADER_LEN as u64)
 }
 
-/// How much of a file is reserved.
+/// Tracks how much of a file is preallocated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reserved {
-    /// Bytes from the file's start; all there can be where the file system cannot reserve.
+    /// Preallocated length in bytes; `u64::MAX` if the file system does not support preallocation.
     bytes: u64,
 }
 
 impl Reserved {
-    /// A file of which `bytes` are there.
+    /// Describes a file that already has `bytes` allocated.
     pub(crate) fn of(bytes: u64) -> Reserved {
         Reserved { bytes }
     }
 
-    /// A new file, reserved up to `bytes` if there is room for that, else up to `least`.
+    /// Preallocates `bytes` in a new file, or only `least` if the disk is too full.
     pub(crate) fn begin(file: &dyn DiskFile, bytes: u64, least: u64) -> io::Result<Reserved> {
         let mut reserved = Reserved { bytes: 0 };
         reserved.grow(file, &[bytes, least])?;
         Ok(reserved)
     }
 
-    /// Sees to it that `end` bytes are reserved; a file that is to have `file_max` bytes gets more
-    /// than that at once, if there is room, and one that gets longer a quarter of that.
+    /// Ensures that the first `end` bytes are preallocated. If there is space, allocates ahead: one
+    /// step, up to `file_max`, or a quarter of `file_max` once the file exceeds it.
     pub(crate) fn extend(
         &mut self,
         file: &dyn DiskFile,
@@ -106,7 +104,7 @@ impl Reserved {
         self.grow(file, &[step, end])
     }
 
-    /// Reserves the first of `ends` that there is room for.
+    /// Preallocates the file to the first length in `ends` that fits on the disk.
     fn grow(&mut self, file: &dyn DiskFile, ends: &[u64]) -> io::Result<()> {
         let mut outcome = Ok(());
         for end in ends {
@@ -116,15 +114,15 @@ impl Reserved {
                     return Ok(());
                 }
                 Err(error) if is_full(&error) => {
-                    // What was reserved in part is given back.
+                    // Undo a partial allocation.
                     if file.len().is_ok_and(|len| len > self.bytes) {
                         let _ = file.set_len(self.bytes);
                     }
                     outcome = Err(error);
                 }
                 Err(error) => {
-                    // Slower syncs, but a journal all the same.
-                    tracing::debug!(%error, "a journal file cannot be reserved");
+                    // The journal works without preallocation; syncs are just slower.
+                    tracing::debug!(%error, "failed to preallocate a journal file; continuing without preallocation");
                     self.bytes = u64::MAX;
                     return Ok(());
                 }
@@ -133,24 +131,25 @@ impl Reserved {
         outcome
     }
 
-    /// Whether it is exactly `bytes`.
+    /// Returns whether exactly `bytes` are preallocated.
     pub(crate) fn is(&self, bytes: u64) -> bool {
         self.bytes == bytes
     }
 
-    /// Whether the file system has said so, rather than being unable to.
+    /// Returns whether the space is really allocated; false if the file system does not support
+    /// preallocation.
     pub(crate) fn is_certain(&self) -> bool {
         self.bytes < u64::MAX
     }
 
-    /// Bytes that may be written behind the first `end` if `leaves` are left.
+    /// Returns the preallocated bytes after offset `end`, minus `headroom`.
     pub(crate) fn room(&self, end: u64, leaves: u64) -> u64 {
         self.bytes.saturating_sub(end).saturating_sub(leaves)
     }
 }
 
-/// Makes the file in reserve, unless it is there: a smaller one if there is room for no other. Not
-/// to be called by two threads at once.
+/// Creates the reserve file if it does not exist, at a smaller size if space is short. Must not be
+/// called concurrently.
 pub(crate) fn keep_reserve(shared: &Shared) {
     let Shared { disk, options, reserve, .. } = shared;
     if reserve.load(Acquire) > 0 {
@@ -166,7 +165,7 @@ pub(crate) fn keep_reserve(shared: &Shared) {
     match made {
         Ok(bytes) => reserve.store(bytes, Release),
         Err(error) => {
-            tracing::debug!(%error, "cannot keep a journal file in reserve");
+            tracing::debug!(%error, "failed to create the journal's reserve file");
             let _ = disk.remove(&path);
         }
     }
@@ -186,7 +185,7 @@ fn reserve_some(file: &dyn DiskFile, most: u64) -> io::Result<u64> {
     }
 }
 
-/// Gives the file in reserve the name `temporary`, if it has room for `bytes`.
+/// Renames the reserve file to `temporary` and opens it. Fails if it is smaller than `bytes`.
 pub(crate) fn take_reserve(
     shared: &Shared,
     bytes: u64,
@@ -199,7 +198,7 @@ pub(crate) fn take_reserve(
     }
     reserve.store(0, Release);
     disk.rename(&reserve_path(&options.dir), temporary)?;
-    // It must not come back under its previous name with what is written to it now.
+    // Sync the rename, so that a power loss cannot leave new data under the old name.
     disk.sync_dir(&options.dir)?;
     Ok((disk.open(temporary)?, Reserved::of(there)))
 }

@@ -1,13 +1,13 @@
-//! The thread that writes: it takes what is waiting, frames it, writes it and answers.
+//! The writer thread, which implements group commit: it drains the queue, encodes frames, writes
+//! them and acknowledges.
 //!
-//! A group is one vectored write and at most one sync. It is laid out in two parts: first what
-//! is acknowledged after the write, then what is acknowledged after the sync. So a failed sync
-//! takes back the second part by cutting, and the first, acknowledged already, stands.
-//! Within a topic the order of arrival is kept: once one of its writes waits for the sync, its
-//! later ones of the group wait too.
+//! A group is one vectored write and at most one fsync. Writes that are acknowledged after the
+//! write come first, followed by those that wait for the fsync, so a failed fsync is undone by
+//! truncating the second part. Once a write of a topic waits for the fsync, its later writes in the
+//! group do too, which preserves order.
 //!
-//! Law: a write is acknowledged after what its mode promises, in order within its topic; a
-//! failed one consumes no offset and no log sequence number.
+//! Invariant: writes are acknowledged in order within a topic, and a write that is reported as
+//! failed consumes no offset and no log sequence number.
 
 use crate::error::AppendError;
 use crate::format::extent::Batch;
@@ -44,14 +44,14 @@ pub(crate) struct Writer {
     cache: TailCache,
     group: Group,
     tip: Tip,
-    /// Messages acknowledged since everything was durable.
+    /// Number of messages acknowledged since the last blocking sync.
     promised: u64,
-    /// When the present group is framed, in milliseconds since the Unix epoch.
+    /// Timestamp for the frames of the current group, in milliseconds since the Unix epoch.
     now: u64,
 }
 
 impl Writer {
-    /// A writer that goes on after recovery.
+    /// Creates a writer that continues the journal at the position that recovery found.
     pub(crate) fn new(shared: Arc<Shared>, next_sequence: u64, tip: Tip) -> Writer {
         let cache = TailCache::new(shared.options.cache_bytes_max);
         let journal = Journal::new(Arc::clone(&shared), next_sequence, tip.lsn);
@@ -73,11 +73,12 @@ impl Writer {
             self.journal.sync_soon(self.tip.lsn);
         }
         if !syncs.is_empty() || self.journal.is_unsafe() {
-            // What a failed sync left unsafe is only in memory: better it is not for long.
+            // After a failed sync, acknowledged frames may exist only in memory. Rewrite them
+            // promptly.
             let synced = self.journal.flush(self.tip.lsn);
             let synced = synced.inspect_err(|error| self.shared.disk_failed(error));
             if synced.is_err() && self.journal.is_unsafe() {
-                // At once, so that nobody reads what the kernel may have dropped.
+                // Rewrite at once, because the kernel may drop the pages that readers need.
                 let _ = self.journal.flush(self.tip.lsn);
             }
             self.promised = if synced.is_ok() { 0 } else { self.promised };
@@ -92,18 +93,19 @@ impl Writer {
         self.group.clear(due);
     }
 
-    /// Makes everything written so far durable but the last `unkept` bytes, if that fails.
+    /// Syncs everything written so far. If that fails, the last `unacked_bytes` are discarded.
     fn sync(&mut self, unkept: u64) -> Result<(), AppendError> {
         self.journal.sync(unkept, self.tip.lsn)?;
         self.promised = 0;
         Ok(())
     }
 
-    /// Sees to it that the offsets promised without a sync stay countable.
+    /// Syncs early if necessary, so that at most `UNSYNCED_MESSAGES_MAX` messages are acknowledged
+    /// but not durable.
     fn limit_promises(&mut self, sorted: &mut Sorted) -> Result<(), AppendError> {
         let promised: u64 = sorted.early.iter().map(|write| records(&write.work)).sum();
         if promised > PROMISED_MAX {
-            // They are told after the sync instead.
+            // This group alone exceeds the limit, so acknowledge all of it after the sync.
             let late = std::mem::take(&mut sorted.late);
             sorted.late = std::mem::take(&mut sorted.early);
             sorted.late.iter_mut().for_each(|write| write.sync = WalSyncMode::FsyncBatch);
@@ -117,7 +119,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Refuses what there is no room for: large appends first, progress last.
+    /// Preallocates space for the group and rejects the writes that do not fit: large appends
+    /// first, progress records last.
     fn fit(&mut self, sorted: &mut Sorted) {
         for priority in Priority::ALL {
             if !sorted.writes().any(|write| Priority::of(&write.work) == priority) {
@@ -152,7 +155,8 @@ impl Writer {
         self.fit(&mut sorted);
         let Sorted { deleted, early, late, .. } = sorted;
         let Some((file, start)) = self.journal.place() else { return };
-        // After what is refused for want of room, so that nothing of its producer overtakes it.
+        // Check sequence numbers after the space check, so that no batch overtakes a rejected one
+        // of the same producer.
         let (shared, tip) = (Arc::clone(&self.shared), self.tip);
         let in_sequence = |write| in_sequence(write, &shared.waits, tip);
         let early: Vec<_> = early.into_iter().filter_map(in_sequence).collect();
@@ -203,7 +207,7 @@ impl Writer {
         counters.flushes.count(options.clock.elapsed().saturating_sub(started));
     }
 
-    /// Notes it before anybody is told.
+    /// Records a disk failure. Call it before reporting the error to any caller.
     fn failed(&self, error: &AppendError) {
         self.shared.counters.failures.fetch_add(1, Relaxed);
         self.shared.disk_failed(error);
@@ -217,7 +221,8 @@ impl Writer {
         }
     }
 
-    /// Makes a write visible and tells its caller. One that is not durable is kept until it is.
+    /// Makes a written frame visible to readers and acknowledges it. Unless it is `durable`, also
+    /// keeps a copy until it is synced.
     fn publish(&mut self, framed: Framed, durable: bool) {
         let Framed { topic, mut work, batch, header, .. } = framed;
         if !durable {
@@ -245,7 +250,8 @@ impl Writer {
                 if let Some(origin) = laid.origin() {
                     state.sequences.stored(origin, batch.count, Offset(batch.first));
                 }
-                // What comes from another log is history, and takes no memory from those who follow the end.
+                // Imported messages are history, so they must not evict what tailing consumers
+                // need.
                 let cost = place.is_none().then(|| TailCache::cost(&laid));
                 if cost.is_some() {
                     state.cached.push_back(CachedBatch { first: batch.first, batch: laid });
@@ -287,7 +293,7 @@ impl Writer {
     }
 }
 
-/// A write that is answered once its frame is safe elsewhere.
+/// Describes an acknowledgement that must be deferred until frame `lsn` is stored remotely.
 struct Wait<'a> {
     waiting: &'a Waiting,
     lsn: u64,
@@ -295,8 +301,9 @@ struct Wait<'a> {
     epoch: Epoch,
 }
 
-/// Answers `done`, now or once what it `waits` for is safe elsewhere. A topic that has failed over in the meantime went on
-/// without this write, so it is refused then.
+/// Calls `done` with `outcome`: at once, or after the frame is stored remotely if `waits` is set. A
+/// deferred write fails as fenced if the topic has failed over meanwhile, because the new owner
+/// continued without it.
 fn tell<T: Send + 'static>(
     done: Option<Done<T, AppendError>>,
     waits: Option<Wait<'_>>,

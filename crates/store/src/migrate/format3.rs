@@ -36,11 +36,12 @@ const BLOCK_HEADER_LEN: usize = 32;
 /// A format 3 log, with its journal replayed.
 pub(crate) struct OldLog {
     pub dir: PathBuf,
-    /// The old checkpoint in today's terms, without extents. An empty one if the log has none.
+    /// The old checkpoint converted to the current type, without extents. Empty if the log has
+    /// none.
     pub checkpoint: Checkpoint,
     /// Segments of the topics that still exist, by topic and offset.
     pub segments: Vec<Segment>,
-    /// The journal files that count, with their lengths.
+    /// The journal files to replay, with their lengths.
     pub journal: Vec<(PathBuf, u64)>,
     /// The state of all topics after the journal, without the messages in segments.
     pub recovered: Recovered,
@@ -246,7 +247,7 @@ impl OldLog {
     }
 }
 
-/// What a position in a segment's file holds.
+/// The result of reading at one position of a format 3 segment file.
 enum Entry {
     Messages(Messages),
     /// A frame of another topic or kind.

@@ -1,27 +1,25 @@
-//! Time as the log sees it: given from outside, never asked of the system.
-//!
-//! Law: nothing on disk is ordered by it. It stamps frames, and it decides what is old enough to
-//! go.
+//! The clock that is injected into the log. Wall time is used for timestamps and retention, never
+//! for ordering data on disk.
 
 use danube_core::{Tick, WallMs};
 use std::fmt;
 use std::time::Duration;
 
-/// Where the log gets its time from.
+/// The log's source of time.
 pub trait Clock: Send + Sync + 'static {
-    /// The time of day. May jump, either way.
+    /// Returns the wall-clock time, which may jump in either direction.
     fn wall(&self) -> WallMs;
 
-    /// Time that only goes forward, at its own pace.
+    /// Returns the monotonic time in milliseconds.
     fn tick(&self) -> Tick;
 
-    /// The same time, fine enough to measure a write with.
+    /// Returns the monotonic time at a resolution fine enough to measure one write.
     fn elapsed(&self) -> Duration {
         Duration::from_millis(self.tick().0)
     }
 }
 
-/// A clock that stands at 0: nothing is ever old.
+/// A clock that always reads 0, so that nothing expires.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoClock;
 
@@ -41,20 +39,20 @@ impl fmt::Debug for dyn Clock {
     }
 }
 
-/// The time of day for deciding what is old, which a clock that jumps ahead cannot push.
+/// Wall-clock time for retention, protected against forward jumps of the system clock.
 ///
-/// It goes forward no faster than time passes. So after a jump ahead messages are kept too long,
-/// until a restart or until the clock is set back; after a jump back they are kept longer too.
+/// It advances at the rate of monotonic time, plus some slack per reading. A clock jump in either
+/// direction therefore keeps messages longer instead of expiring them early.
 #[derive(Debug, Default)]
 pub(crate) struct SteadyWall {
     last: Option<(WallMs, Tick)>,
 }
 
 impl SteadyWall {
-    /// How far ahead of the time passed the clock may run without being doubted, in milliseconds.
+    /// Tolerated lead of the wall clock over monotonic time between two readings, in milliseconds.
     const SLACK_MS: u64 = 60_000;
 
-    /// The time that what is old is measured from.
+    /// Returns the time against which retention measures message age.
     pub(crate) fn now(&mut self, wall: WallMs, tick: Tick) -> WallMs {
         let now = match self.last {
             Some((last, before)) => {

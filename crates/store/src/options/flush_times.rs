@@ -1,21 +1,21 @@
-//! How long group commits take, counted by the writer thread.
-//!
-//! Law: counting is one search in a short table and two additions; nothing is allocated.
+//! A latency histogram of group commits. Recording a sample does not allocate.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Upper bounds of the classes, in microseconds; what is longer goes into one class more.
+/// Upper bounds of the group commit latency buckets, in microseconds. One more bucket holds longer
+/// times.
 pub const FLUSH_BOUNDS_US: [u64; 12] =
     [50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 100_000, 500_000, 2_500_000];
 
-/// Group commits by how long they took, since the store was opened.
+/// Histogram of group commit latency since the log was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FlushTimes {
-    /// How many fall into each class of [`FLUSH_BOUNDS_US`], and above the last.
+    /// Sample count per bucket of [`FLUSH_BOUNDS_US`], followed by the overflow bucket. Not
+    /// cumulative.
     pub classes: [u64; FLUSH_BOUNDS_US.len() + 1],
-    /// All of them together, in microseconds.
+    /// Sum of all samples, in microseconds.
     pub sum_us: u64,
 }
 

@@ -1,23 +1,23 @@
-//! Those of the options that can change while a store is open.
-//!
-//! Law: any value may be another one the next time it is read. What has to agree with itself reads once.
+//! The settings that can change while the log is open. A value may change between two reads, so
+//! code that needs a consistent value must read it once.
 
 use super::StoreOptions;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// What holds instead of the [`StoreOptions`] of the same names; `None` is as the store was opened.
+/// Run-time overrides for the [`StoreOptions`] of the same names. `None` restores the value that
+/// the log was opened with.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tuning {
-    /// [`StoreOptions::file_bytes_max`]
+    /// Overrides [`StoreOptions::file_bytes_max`].
     pub file_bytes_max: Option<u64>,
-    /// [`StoreOptions::sync_interval_ms`]
+    /// Overrides [`StoreOptions::sync_interval_ms`].
     pub sync_interval_ms: Option<u64>,
-    /// [`StoreOptions::unsynced_bytes_max`]
+    /// Overrides [`StoreOptions::unsynced_bytes_max`].
     pub unsynced_bytes_max: Option<u64>,
 }
 
-/// What holds now.
+/// The current values of the settings that can change at run time.
 #[derive(Debug, Default)]
 pub(crate) struct Tuned {
     file_bytes_max: AtomicU64,

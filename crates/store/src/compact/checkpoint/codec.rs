@@ -1,7 +1,6 @@
-//! A checkpoint as bytes: a header, the files that are needed, the directory of all topics.
+//! Encodes and decodes a checkpoint: a header, the list of segments and the topic directory.
 //!
-//! Law: what is encoded decodes to the same; no bytes can make decoding panic, or take memory out
-//! of proportion to them.
+//! Decoding never panics, and its memory use is proportional to the input.
 
 use super::{CHECKPOINT_VERSION, Checkpoint};
 use crate::format::directory;
@@ -11,7 +10,6 @@ use std::collections::BTreeMap;
 const HEADER_LEN: usize = 64;
 const MAGIC: &[u8; 8] = b"DANUBECP";
 
-/// Bytes of a checkpoint.
 pub(crate) fn encode(checkpoint: &Checkpoint) -> Vec<u8> {
     let mut out = vec![0; HEADER_LEN];
     out.extend((checkpoint.files.len() as u32).to_le_bytes());
@@ -34,8 +32,8 @@ pub(crate) fn encode(checkpoint: &Checkpoint) -> Vec<u8> {
     out
 }
 
-/// Version and content of a checkpoint; no content when that does not hold or the version is not
-/// ours, nothing at all when even the header does not hold.
+/// Decodes a checkpoint into its format version and contents. The contents are `None` if the body
+/// is corrupt or the version is unsupported. Returns `None` if the header is corrupt.
 pub(crate) fn decode(bytes: &[u8]) -> Option<(u32, Option<Checkpoint>)> {
     let (header, body) = bytes.split_at_checked(HEADER_LEN)?;
     let mut input = Input(header);

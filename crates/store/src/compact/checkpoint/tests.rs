@@ -1,4 +1,4 @@
-//! Bytes of checkpoints: pinned, whole, and never a panic.
+//! Tests of the checkpoint encoding: golden bytes, corruption detection and arbitrary input.
 
 use super::*;
 use crate::format::directory::{TopicPoint, Tracked};
@@ -88,7 +88,7 @@ fn every_flipped_bit_and_every_cut_is_noticed() {
 }
 
 proptest! {
-    /// Bodies whose checksum is right, as only a fault of ours would make them.
+    /// Decodes arbitrary bodies with a valid checksum, such as an encoder bug would produce.
     #[test]
     fn no_bytes_make_it_panic(body in prop::collection::vec(any::<u8>(), 0..200), count in 0_u32..4) {
         let mut bytes = encode(&sample());

@@ -1,7 +1,7 @@
-//! Files that a repair changes or takes away, as they were.
+//! Preserves the originals of the files that a repair changes or removes.
 //!
-//! Law: a file has its name here only once all of it is there and durable; nothing takes its place
-//! but the file that it is a copy of, and it goes only if the repair that put it here failed.
+//! A quarantined file gets its name only once it is complete and durable. It is replaced only by
+//! its own original, and deleted only if the repair that created it fails.
 
 use super::super::explain::QUARANTINE_DIR;
 use super::Surgery;
@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 const CHUNK: usize = 1 << 20;
 
 impl Surgery<'_> {
-    /// Where `path` goes in quarantine: under its name, or that with a number.
+    /// Returns an unused path in the quarantine directory for `path`, adding a numeric suffix if
+    /// necessary.
     fn place(&self, path: &Path) -> Result<PathBuf, OpenError> {
         let quarantine = self.dir.join(QUARANTINE_DIR);
         self.disk
@@ -30,13 +31,13 @@ impl Surgery<'_> {
         Ok(places.find(|place| !taken.contains(place)).expect("there is always another number"))
     }
 
-    /// Copies a file into quarantine, once. Returns where it is there.
+    /// Copies a file into quarantine, unless this repair already has. Returns the path of the copy.
     pub(super) fn keep(&mut self, path: &Path) -> Result<PathBuf, OpenError> {
         if let Some(place) = self.kept.get(path) {
             return Ok(place.clone());
         }
         let place = self.place(path)?;
-        // Half a copy must not look like the file.
+        // A partial copy must not be mistaken for the original.
         let temporary = place.with_added_extension("new");
         let _ = self.disk.remove(&temporary);
         let copied = copy(self.disk, path, &temporary)
@@ -48,11 +49,13 @@ impl Surgery<'_> {
         Ok(place)
     }
 
-    /// Takes back copies of files that are still as they were: a repair that failed leaves nothing.
+    /// Cleans up after a failed repair: deletes the quarantine copies whose originals are
+    /// unchanged.
     pub(super) fn undo(&mut self) {
         let newest = checkpoint::load(self.disk, self.dir).ok().and_then(|copies| copies.newest);
         if self.checkpoint > 0 && newest.is_none_or(|newest| newest.id >= self.checkpoint) {
-            // It may be in force, without what does not hold.
+            // The new checkpoint may be in effect, so the originals may get deleted. Keep the
+            // copies.
             return;
         }
         for (path, place) in std::mem::take(&mut self.kept) {
@@ -62,7 +65,7 @@ impl Surgery<'_> {
         }
     }
 
-    /// Moves a file into quarantine, in the place of its copy if it has one there.
+    /// Moves a file into quarantine, replacing its copy if there is one.
     pub(super) fn take_out(&mut self, path: &Path) -> Result<PathBuf, OpenError> {
         let place = match self.kept.get(path) {
             Some(place) => place.clone(),

@@ -1,8 +1,8 @@
-//! Checkpoints that do not hold: written again from the other copy, or built from the directories of
-//! sealed files, and from frames where a file has none.
+//! Repairs a corrupt checkpoint from its other copy, or rebuilds it from the topic directories of
+//! the sealed segments (from their frames, if a file has no directory).
 //!
-//! Law: a file that the new checkpoint does not name goes into quarantine, as the next start would
-//! remove it.
+//! Files that the new checkpoint does not list are moved to quarantine, because the next start
+//! would delete them.
 
 use super::super::Report;
 use super::Surgery;
@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 impl Surgery<'_> {
-    /// Sees to it that both copies of the checkpoint hold. Returns whether that changed anything.
+    /// Restores both checkpoint copies if either is corrupt. Returns whether anything was changed.
     pub(super) fn checkpoints(&mut self, before: &Report) -> Result<bool, OpenError> {
         let copies = (0..checkpoint::COPIES).map(|copy| checkpoint::path(self.dir, copy));
         let copies: Vec<PathBuf> = copies.collect();
@@ -35,7 +35,7 @@ impl Surgery<'_> {
         let loaded = match checkpoint::load(self.disk, self.dir) {
             Ok(loaded) => loaded,
             Err(error @ OpenError::Io { .. }) => return Err(error),
-            // Said by whoever looks afterwards.
+            // The inspection after the repair reports this error.
             Err(_) => return Ok(false),
         };
         for path in copies.iter().filter(|path| before.problems.iter().any(|it| it.path == **path))
@@ -57,7 +57,7 @@ impl Surgery<'_> {
             Err(OpenError::Checkpoint { needed, .. }) => needed,
             Err(error) => return Err(error),
             Ok(()) => {
-                // All of it is in the journal, so that none is needed.
+                // The journal is complete, so no checkpoint is needed.
                 for path in self.kept.keys().cloned().collect::<Vec<_>>() {
                     let place = self.take_out(&path)?;
                     self.done.push(format!("moved {} to {}", path.display(), place.display()));
@@ -67,7 +67,7 @@ impl Surgery<'_> {
         };
         let journal = listing.journal.iter().map(|file| file.sequence);
         let numbers: Vec<u64> = journal.chain(listing.others).collect();
-        // What each file says of itself, and when.
+        // Read each file's topic directory and the log sequence number at which it was written.
         let (mut sealed, mut bare) = (Vec::new(), Vec::new());
         for number in &numbers {
             let path = file_path(self.dir, *number);
@@ -84,7 +84,7 @@ impl Surgery<'_> {
         let next = listing.journal.iter().find(|file| file.sequence >= from);
         let lsn = match next.map(|file| file.header) {
             Some(Some(header)) => header.start_lsn,
-            // Nothing is void that a later file does not say.
+            // The header is unreadable. Starting at 0 discards no frames.
             Some(None) => 0,
             None => sealed.iter().map(|(lsn, ..)| *lsn).max().unwrap_or(0),
         };
@@ -110,8 +110,8 @@ impl Surgery<'_> {
         }
         self.store(&checkpoint)?;
         self.done.push(format!(
-            "it is built from what {} files say of {} topics; what subscriptions had finished since \
-             then comes again",
+            "rebuilt the checkpoint from {} files with {} topics; messages acknowledged \
+             after these files were sealed will be redelivered",
             checkpoint.files.len(),
             checkpoint.topics.len()
         ));
@@ -126,7 +126,8 @@ impl Surgery<'_> {
     }
 }
 
-/// What files say together, each with the time at which it said so: the latest is believed.
+/// Merges the topic directories of several files, given as (log sequence number, file number,
+/// directory). The newest one wins.
 fn merge(mut said: Vec<(u64, u64, Directory)>) -> Directory {
     said.sort_by_key(|(lsn, number, _)| std::cmp::Reverse((*lsn, *number)));
     let mut topics = Directory::new();
@@ -155,7 +156,8 @@ fn merge(mut said: Vec<(u64, u64, Directory)>) -> Directory {
     topics
 }
 
-/// What branches have in files that only speak of the topics that they were made of.
+/// Returns a function that finds the extents that a branch shares with its source topics, in files
+/// whose directories list only the source.
 fn shared(topics: &Directory) -> impl Fn((&TopicId, &TopicPoint)) -> Vec<(TopicId, Extent)> + '_ {
     |(id, point)| {
         let own = &point.extents;
@@ -169,7 +171,7 @@ fn shared(topics: &Directory) -> impl Fn((&TopicId, &TopicPoint)) -> Vec<(TopicI
     }
 }
 
-/// What the frames of file `number` say, which has no directory that holds.
+/// Builds a topic directory by scanning the frames of file `number`, which has no valid directory.
 fn survey(file: Arc<dyn DiskFile>, number: u64) -> io::Result<Directory> {
     let mut scan = Scan::new(file, number)?;
     let mut parts: BTreeMap<TopicId, Part> = BTreeMap::new();
@@ -177,7 +179,7 @@ fn survey(file: Arc<dyn DiskFile>, number: u64) -> io::Result<Directory> {
     while let Some(at) = scan.next_frame(position)? {
         let Some(header) = scan.header(at)? else { break };
         position = at + header.frame_len();
-        // Numbers rise from frame to frame, and those that a failed write left are given again.
+        // Accept only rising log sequence numbers, because those of a failed write are reused.
         scan.accept(header.lsn..u64::MAX);
         let FrameHeader { first, time, count, payload_len, .. } = header;
         if header.kind != FrameKind::Messages || count == 0 {

@@ -1,5 +1,5 @@
-//! Damaged files that are sealed or compacted: what is said to be lost is what a repair loses, and no
-//! more.
+//! Tests that repairing a damaged segment loses exactly the messages that inspection reports as
+//! lost.
 
 use super::*;
 use crate::ReadLimit;
@@ -16,11 +16,11 @@ fn text(id: u32, at: u64) -> String {
     format!("{id}: {at}: {}", "x".repeat(20_000 + (at as usize * 3700) % 9000))
 }
 
-/// A stopped data directory with topics 1 and 2, and the first file that has messages of topic 1.
+/// A closed log with topics 1 and 2, and the path of the first file that has messages of topic 1.
 struct Ward {
     dir: tempfile::TempDir,
     path: PathBuf,
-    /// Its frames of that topic: bytes of the file, and offsets.
+    /// The byte range and offset range of each frame of topic 1 in that file.
     places: Vec<(Range<usize>, Range<u64>)>,
 }
 
@@ -79,17 +79,18 @@ impl Ward {
         Ward { dir, path, places: self.places.clone() }
     }
 
-    /// Offsets in frame `at`.
+    /// Returns the offsets in frame `at`.
     fn offsets(&self, at: usize) -> Range<u64> {
         self.places[at].1.clone()
     }
 
-    /// Flips a byte of frame `at`, `within` bytes behind its beginning.
+    /// Flips the byte at position `within` of frame `at`.
     fn flip(&self, at: usize, within: usize) {
         change(&self.path, |bytes| bytes[self.places[at].0.start + within] ^= 0x20);
     }
 
-    /// What is said to be lost, what is lost by a repair, and that this is the same.
+    /// Asserts that inspection reports exactly `lost`, and that a repair loses exactly those
+    /// offsets.
     fn check(&self, what: &str, lost: &[Range<u64>]) {
         let dir = self.dir.path();
         let before = examine(&disk(), dir).expect("can be looked at");
@@ -121,7 +122,7 @@ impl Ward {
             assert!(found == all(1, &is_lost), "{what}");
             let two = texts(&store.topic(TopicId(2), Epoch(1))).expect("reads");
             assert!(two == all(2, &|_| false), "{what}");
-            // Who had not finished what is lost goes on behind it.
+            // A read of a lost offset continues at the next intact one.
             for at in lost.iter().flat_map(Clone::clone) {
                 let next = found.iter().find(|(offset, _)| *offset > at).expect("follows").0;
                 assert_eq!(first_from(&one, at), next, "{what}: from {at}");
@@ -133,12 +134,12 @@ impl Ward {
     }
 }
 
-/// The offset at which a read from `from` on begins.
+/// Returns the offset of the first record that a read from `from` returns.
 fn first_from(log: &TopicLog, mut from: u64) -> u64 {
     loop {
         let (tell, answer) = mpsc::sync_channel(1);
         let limit = ReadLimit { records_max: 1, bytes_max: 1 };
-        log.read(Offset(from), limit, move |it| tell.send(it).expect("somebody waits"));
+        log.read(Offset(from), limit, move |it| tell.send(it).expect("the receiver is alive"));
         let batch = answer.recv().expect("answers").expect("reads");
         if let Some((offset, _)) = batch.records.first() {
             assert_eq!(batch.start, *offset, "what was passed over is told");
@@ -155,7 +156,7 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(path, bytes).expect("writes");
 }
 
-/// What happens to a copy, and what is lost by it.
+/// Damages a copy of the log and returns the offsets that this loses.
 type Harm = fn(&Ward) -> Vec<Range<u64>>;
 
 #[test]
@@ -240,7 +241,7 @@ fn damage_that_the_checkpoint_remembers_goes_with_the_damage() {
         store.forget_topic(TopicId(3));
         store.tend().expect("tends");
         drop(store);
-        // Somebody put a good copy in its place.
+        // Restore the intact file, as an operator would from a backup.
         fs::write(&ward.path, whole).expect("writes");
         let repaired = repair(&disk(), ward.dir.path()).expect("repairs");
         assert!(repaired.after.problems.is_empty(), "{:?}", repaired.after.problems);

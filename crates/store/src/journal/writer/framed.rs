@@ -1,6 +1,6 @@
-//! Writes that have become frames, and what comes of them.
+//! Turns queued writes into frames, and rolls them back if the group fails.
 //!
-//! Law: what is taken back has consumed no offset that anybody was promised.
+//! Invariant: an offset that was acknowledged to a client is never reused, even after a rollback.
 
 use super::numbered::origin_of;
 use super::{Writer, frame_len};
@@ -16,18 +16,18 @@ use danube_core::prefetch::{Footprint, Lines};
 use danube_core::{Epoch, Offset, TopicId, WalSyncMode};
 use std::sync::Arc;
 
-/// A write with its place in the journal.
+/// A write that has been assigned its offsets and its position in the journal.
 pub(super) struct Framed {
     pub topic: Arc<Topic>,
     pub work: Work,
     pub batch: Batch,
     pub header: FrameHeader,
-    /// What its answer touches.
+    /// The memory that the write's completion callback touches, for prefetching.
     pub footprint: Footprint,
 }
 
 impl Framed {
-    /// Asks for what it takes to publish and answer it.
+    /// Prefetches the memory needed to publish and acknowledge this write.
     pub(super) fn prefetch(&self) {
         Lines::shared(&self.topic).prefetch();
         self.footprint.prefetch();
@@ -45,7 +45,8 @@ impl Framed {
 }
 
 impl Writer {
-    /// Header of the next frame; payload length and checksum are still to come.
+    /// Returns the header for the next frame and advances the log sequence number. The payload
+    /// length and checksum are filled in later.
     fn header(&mut self, topic: TopicId, epoch: Epoch, kind: FrameKind) -> FrameHeader {
         let header = FrameHeader {
             payload_crc: 0,
@@ -68,7 +69,7 @@ impl Writer {
         header
     }
 
-    /// Frames that `topic` is deleted.
+    /// Adds a tombstone frame for the deleted `topic` to the current group.
     pub(super) fn frame_forgotten(&mut self, topic: &Topic, file: u64) -> UnsyncedFrame {
         let epoch = topic.state.lock().epoch;
         let header = self.header(topic.id, Epoch(epoch), FrameKind::Tombstone);
@@ -76,7 +77,8 @@ impl Writer {
         UnsyncedFrame { header, content: Content::Payload(Vec::new()), batch: None }
     }
 
-    /// Gives `write` its offsets and its place. `async` appends are answered here.
+    /// Assigns offsets and a file position to `write` and adds its frame to the current group.
+    /// Writes in `async` mode are acknowledged here.
     pub(super) fn frame(&mut self, write: Write, file: u64, start: u64) -> Framed {
         let Write { topic, epoch, sync, mut work, answer: footprint } = write;
         let position = start + self.group.len();
@@ -129,7 +131,7 @@ impl Writer {
     }
 }
 
-/// Makes progress visible that was written with messages of another topic.
+/// Applies the subscription progress that was committed atomically with a batch of messages.
 pub(super) fn record_also(also: Vec<Also>) {
     for (topic, _, records) in also {
         let mut state = topic.state.lock();
@@ -140,7 +142,8 @@ pub(super) fn record_also(also: Vec<Also>) {
     }
 }
 
-/// Undoes the framing of writes that failed, and tells their callers.
+/// Rolls back the offsets and sequence numbers of failed writes, and reports `error` to their
+/// callers.
 pub(super) fn take_back(framed: Vec<Framed>, error: &AppendError) {
     for Framed { topic, .. } in &framed {
         let mut state = topic.state.lock();
@@ -149,8 +152,8 @@ pub(super) fn take_back(framed: Vec<Framed>, error: &AppendError) {
     }
     for Framed { topic, work, batch, .. } in framed {
         if let Work::Append { done: None, .. } = &work {
-            // An `async` append was answered; its offsets are lost but must not mean another
-            // message.
+            // This `async` append was already acknowledged. Its messages are lost, but its offsets
+            // must not be reused.
             let mut state = topic.state.lock();
             state.offset_min = state.offset_min.max(batch.end());
             if let Some(origin) = origin_of(&work) {
@@ -161,7 +164,7 @@ pub(super) fn take_back(framed: Vec<Framed>, error: &AppendError) {
     }
 }
 
-/// What its caller is told.
+/// Returns the append result for `batch`.
 pub(super) fn appended(batch: &Batch) -> Appended {
     Appended { first: Offset(batch.first), count: batch.count }
 }

@@ -1,7 +1,8 @@
-//! Batches that their producers number: whether one is written is decided here, where it is known
-//! what was written before it.
+//! Sequence number checks for idempotent producers. They run on the writer thread, which knows the
+//! final order of writes.
 //!
-//! Law: nothing of a producer overtakes what was refused before it.
+//! Invariant: a producer's batch is never stored after an earlier batch of that producer was
+//! rejected.
 
 use super::{Wait, tell};
 use crate::error::AppendError;
@@ -11,7 +12,7 @@ use crate::shared::waiting::Waits;
 use crate::shared::{Open, Work, Write, answer};
 use danube_core::sequence::{Admission, Origin};
 
-/// Opens a producer anew.
+/// Starts a new epoch for an idempotent producer and completes the request.
 pub(super) fn open_producer(open: Open) {
     let mut state = open.topic.state.lock();
     let opened = match &state.damage {
@@ -23,7 +24,8 @@ pub(super) fn open_producer(open: Open) {
     answer(Some(open.done), opened);
 }
 
-/// The write, if it is not of a numbered batch that must not be written; else its caller is told.
+/// Returns `write` if it should be stored. A duplicate batch is acknowledged with its original
+/// offsets, and an out-of-sequence batch is rejected; both return `None`.
 pub(super) fn in_sequence(mut write: Write, waits: &Waits, tip: Tip) -> Option<Write> {
     let Some(origin) = origin_of(&write.work) else { return Some(write) };
     let Work::Append { batch, done, .. } = &mut write.work else { return Some(write) };
@@ -31,7 +33,7 @@ pub(super) fn in_sequence(mut write: Write, waits: &Waits, tip: Tip) -> Option<W
     let count = batch.len() as u32;
     let mut state = write.topic.state.lock();
     let admission = state.sequences.admit(&origin, count);
-    // What was stored before may still be on its way.
+    // The original of a duplicate may not be stored remotely yet, so its ack must wait too.
     let waiting = waits.of(state.persistence);
     let (lsn, topic, epoch) = (tip.lsn.saturating_sub(1), &write.topic, write.epoch);
     let waits = waiting.map(|waiting| Wait { waiting, lsn, topic, epoch });
@@ -49,7 +51,7 @@ pub(super) fn in_sequence(mut write: Write, waits: &Waits, tip: Tip) -> Option<W
     }
 }
 
-/// Who numbered the messages, if anybody did.
+/// Returns the producer id and sequence number of an append from an idempotent producer.
 pub(super) fn origin_of(work: &Work) -> Option<Origin> {
     match work {
         Work::Append { batch, .. } => batch.origin().copied(),

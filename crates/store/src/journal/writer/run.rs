@@ -1,6 +1,4 @@
-//! The life of the writer's thread.
-//!
-//! Law: however it ends, nobody waits for an answer that never comes.
+//! The main loop of the writer thread. However the thread exits, every queued request is completed.
 
 use super::Writer;
 use crate::error::{AppendError, CloseError};
@@ -8,7 +6,8 @@ use crate::shared::{Command, Shared, answer};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Makes the queue refuse, and answers what is in it, however the thread ends.
+/// Guard that closes the command queue and fails the queued requests when the writer thread exits
+/// or panics.
 struct CloseOnExit(Arc<Shared>);
 
 impl Drop for CloseOnExit {
@@ -29,10 +28,10 @@ impl Drop for CloseOnExit {
 }
 
 impl Writer {
-    /// Works until the queue is closed and empty, then leaves the journal whole.
+    /// Processes commands until the queue is closed and empty, then closes the journal.
     ///
     /// # Errors
-    /// [`CloseError`]: what was acknowledged could not be made durable.
+    /// Returns [`CloseError`] if acknowledged writes could not be made durable.
     pub(crate) fn run(mut self) -> Result<(), CloseError> {
         let shared = Arc::clone(&self.shared);
         let _guard = CloseOnExit(Arc::clone(&shared));

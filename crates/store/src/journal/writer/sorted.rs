@@ -1,6 +1,5 @@
-//! What is waiting, sorted into what one group acknowledges after the write and after the sync.
-//!
-//! Law: what is here may be written: its topics live, are whole and are of the epoch that it says.
+//! Validates queued commands and partitions them into the two phases of a group commit. Writes to
+//! deleted or damaged topics and writes with a stale epoch are rejected here.
 
 use crate::error::AppendError;
 use crate::format::frame::FRAME_HEADER_LEN;
@@ -12,47 +11,48 @@ use danube_core::{Epoch, TopicId, WalSyncMode};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Room left above the last offset, so that adding a count cannot overflow.
+/// Highest offset at which an append may start. The margin keeps offset arithmetic from
+/// overflowing.
 const OFFSET_MAX: u64 = u64::MAX - (1 << 40);
 
-/// Commands sorted out: what a group is made of.
+/// The commands of one group commit, partitioned by how they are processed.
 #[derive(Default)]
 pub(super) struct Sorted {
-    /// Topics that are deleted.
+    /// Deleted topics that need a tombstone frame.
     pub deleted: Vec<Arc<Topic>>,
-    /// Acknowledged after the write.
+    /// Writes that are acknowledged without waiting for an fsync.
     pub early: Vec<Write>,
-    /// Acknowledged after the sync.
+    /// Writes that are acknowledged after the fsync.
     pub late: Vec<Write>,
-    /// Whether to go on in a new file afterwards.
+    /// Whether to start a new journal file after this group.
     pub roll: bool,
-    /// Producers to be opened after it.
+    /// Idempotent producers to open after this group's writes.
     pub opens: Vec<Open>,
-    /// Whether to begin a sync that nobody waits for.
+    /// Whether to start a background sync.
     pub sync_soon: bool,
-    /// Who asked for a sync.
+    /// Callbacks of explicit sync requests.
     pub syncs: Vec<Done<u64, AppendError>>,
 }
 
 impl Sorted {
-    /// All writes, in their order.
+    /// Iterates over the writes in journal order.
     pub fn writes(&self) -> impl Iterator<Item = &Write> {
         self.early.iter().chain(&self.late)
     }
 
-    /// Bytes of all frames.
+    /// Returns the total size of the group's frames in bytes.
     pub fn bytes(&self) -> u64 {
         let bytes: usize = self.writes().map(|write| frame_len(&write.work)).sum();
         (bytes + self.deleted.len() * FRAME_HEADER_LEN) as u64
     }
 
-    /// Bytes of the frames of such a priority.
+    /// Returns the total size in bytes of the frames that have `priority`.
     pub fn bytes_of(&self, priority: Priority) -> u64 {
         let such = self.writes().filter(|write| Priority::of(&write.work) == priority);
         such.map(|write| frame_len(&write.work) as u64).sum()
     }
 
-    /// Answers with `error` what `refused` picks, and leaves it out.
+    /// Removes the writes that the predicate selects and fails them with `error`.
     pub fn refuse_if(&mut self, error: &AppendError, mut refused: impl FnMut(&Write) -> bool) {
         for writes in [&mut self.early, &mut self.late] {
             for write in writes.extract_if(.., |write| refused(write)) {
@@ -62,7 +62,7 @@ impl Sorted {
     }
 }
 
-/// Sorts commands, and refuses what may not be written.
+/// Partitions `commands` for a group commit and rejects invalid writes.
 pub(super) fn sort(commands: Vec<Command>) -> Sorted {
     commands.iter().for_each(prefetch);
     let mut sorted = Sorted { early: Vec::with_capacity(commands.len()), ..Sorted::default() };
@@ -89,7 +89,7 @@ pub(super) fn sort(commands: Vec<Command>) -> Sorted {
     sorted
 }
 
-/// Asks for what it takes to frame it.
+/// Prefetches the memory needed to encode the command's frame.
 fn prefetch(command: &Command) {
     let Command::Write(Write { topic, work, .. }) = command else { return };
     Lines::shared(topic).prefetch();
@@ -100,7 +100,7 @@ fn prefetch(command: &Command) {
     }
 }
 
-/// Messages of `work`.
+/// Returns the number of messages in `work`.
 pub(super) fn records(work: &Work) -> u64 {
     match work {
         Work::Append { batch, .. } => batch.len() as u64,
@@ -108,7 +108,8 @@ pub(super) fn records(work: &Work) -> u64 {
     }
 }
 
-/// Refuses what may not be written; the rest is certain to get an offset.
+/// Returns `write` if all its topics accept writes at its epoch. Otherwise fails it and returns
+/// `None`.
 fn check_write(write: Write) -> Option<Write> {
     let checked = concerned(&write).try_for_each(|(topic, epoch)| check_epoch(topic, epoch));
     match checked {
@@ -138,7 +139,7 @@ fn check_epoch(topic: &Topic, epoch: Epoch) -> Result<(), AppendError> {
     }
 }
 
-/// All topics that `write` has something of, its own first.
+/// Iterates over the topics that `write` modifies, with their epochs; its own topic comes first.
 fn concerned(write: &Write) -> impl Iterator<Item = (&Topic, Epoch)> {
     let also = match &write.work {
         Work::Append { also, .. } => also.as_slice(),
@@ -148,7 +149,7 @@ fn concerned(write: &Write) -> impl Iterator<Item = (&Topic, Epoch)> {
     std::iter::once((&*write.topic, write.epoch)).chain(others)
 }
 
-/// Bytes of the frame that `work` becomes.
+/// Returns the size in bytes of the frame for `work`, including the header.
 pub(crate) fn frame_len(work: &Work) -> usize {
     FRAME_HEADER_LEN
         + match work {
