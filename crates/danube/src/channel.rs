@@ -1,5 +1,4 @@
-//! Connections of this binary's own clients: the operations' way to a broker, with this binary's
-//! failures.
+//! Broker connections for the client commands.
 
 use crate::failure::Failure;
 use crate::security::Security;
@@ -8,12 +7,12 @@ use danube_sdk::{Client, ClientBuilder};
 use danube_wire::connect::{Channel, Credentials};
 use tonic::Status;
 
-/// Where a broker is when nobody says anything. Whether it is called by TLS follows from the credentials.
+/// Default broker address. The credentials decide whether TLS is used.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:6650";
 /// Where administration is tried next if no address was given: the admin port of the first release.
 const FALLBACK_ADMIN_ADDRESS: &str = "127.0.0.1:50051";
 
-/// The broker that a client talks to.
+/// Flags that select a broker.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Broker {
     /// The broker's client address [default: under `ctl` what --endpoint or the context says, else
@@ -25,15 +24,11 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Its address as given.
     pub fn address(&self) -> &str {
         self.service_addr.as_deref().unwrap_or(DEFAULT_ADDRESS)
     }
 
-    /// Where it is, with the files read.
-    ///
-    /// # Errors
-    /// A file that cannot be used.
+    /// Resolves the address and loads the credential files.
     pub fn target(&self) -> Result<Target, Failure> {
         let credentials = self.security.credentials()?;
         let is_default = self.service_addr.is_none();
@@ -41,47 +36,39 @@ impl Broker {
     }
 }
 
-/// Where a broker is, and what it is shown.
+/// A broker address and the credentials to connect with.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// With or without `http://` or `https://`.
+    /// Broker address, with or without `http://` or `https://`.
     pub address: String,
     /// Whether `address` is [`DEFAULT_ADDRESS`] because none was given.
     pub is_default: bool,
-    /// What the connection is secured by.
     pub credentials: Credentials,
 }
 
 impl Target {
-    /// A broker without security, such as one of this process.
+    /// Returns a target without TLS or token, such as an in-process broker.
     pub fn plain(address: impl Into<String>) -> Target {
         Target { address: address.into(), is_default: false, credentials: Credentials::default() }
     }
 
-    /// Whether the address can be one, with these credentials.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage).
+    /// Validates the address and credentials without connecting.
     pub fn check(&self) -> Result<(), Failure> {
         let checked = self.client().build().map(drop);
         checked.map_err(|error| Failure::usage(error.to_string()))
     }
 
-    /// Connects for single calls.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) for an address that cannot be,
-    /// [`Exit::Unreachable`](crate::failure::Exit::Unreachable) when nobody answers.
+    /// Opens a gRPC channel for unary calls. An invalid address is a usage error.
     pub async fn connect(&self) -> Result<Channel, Failure> {
         Ok(danube_ops::channel::connect(&self.address, &self.credentials).await?)
     }
 
-    /// For the client library.
+    /// Returns an SDK client builder for this broker.
     pub fn client(&self) -> ClientBuilder {
         Client::builder(&self.address).credentials(self.credentials.clone())
     }
 
-    /// For operations.
+    /// Returns a session for running admin operations against this broker.
     pub fn session(&self) -> Session {
         let session = Session::new(self.address.clone(), self.credentials.clone());
         if self.is_default { session.with_fallback(FALLBACK_ADMIN_ADDRESS) } else { session }
@@ -90,7 +77,7 @@ impl Target {
 
 pub use danube_ops::channel::{call, is_retryable};
 
-/// `doing` is what failed, such as ``no producer on topic `/n/t` ``.
+/// Converts a gRPC status to a command failure. `doing` describes the failed action.
 pub fn failure(doing: &str, status: &Status) -> Failure {
     danube_ops::channel::error(doing, status).into()
 }

@@ -1,10 +1,8 @@
-//! Completion in a shell, also of names that only a broker knows: topics, subscriptions, namespaces and
-//! schema subjects.
+//! Shell completion, including topic, subscription, namespace and subject names fetched from a
+//! broker.
 //!
-//! The script that `danube completions` prints has this binary called again at each press of the key, with
-//! what is typed so far; which broker that is about follows from it.
-//!
-//! Law: it takes [`TIME_MAX`] at most, and a broker that does not answer has no names.
+//! The script from `danube completions` runs this binary on each Tab press with the words typed so
+//! far, which also select the broker.
 
 use crate::channel::{Broker, Target};
 use crate::{Cli, ctl};
@@ -19,12 +17,12 @@ use danube_wire::proto::danube_schema::ListSubjectsRequest;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Says that a shell asks, and which.
+/// Environment variable that marks a completion request and names the shell.
 const VARIABLE: &str = "DANUBE_COMPLETE";
-/// Longer than that nobody waits for a name.
+/// Timeout for fetching names from the broker. After it, no names are offered.
 const TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What an argument names.
+/// The kind of broker resource that an argument names.
 #[derive(Debug, Clone, Copy)]
 enum Named {
     Topic,
@@ -33,16 +31,13 @@ enum Named {
     Subject,
 }
 
-/// Answers and ends the process if a shell asks; otherwise does nothing. Comes before anything is written
-/// to stdout, and before there are threads.
+/// Prints completions and exits if a shell requested them. Must run before any output to stdout and
+/// before threads start.
 pub fn if_asked() {
     CompleteEnv::with_factory(|| with_names(Cli::command())).var(VARIABLE).complete();
 }
 
-/// The script that has a shell ask.
-///
-/// # Errors
-/// When there is none for the shell.
+/// Returns the completion script for `shell`, or an error if the shell is unsupported.
 pub fn script(shell: &str) -> std::io::Result<String> {
     let shells = Shells::builtins();
     let shell = shells.completer(shell).ok_or(std::io::ErrorKind::Unsupported)?;
@@ -51,7 +46,7 @@ pub fn script(shell: &str) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
-/// Has every argument that names something of a broker's offer what there is.
+/// Adds dynamic completion to every argument that names a broker resource.
 fn with_names(command: Command) -> Command {
     let command = command.mut_args(|argument| {
         let value = argument.get_value_names().and_then(<[_]>::first).map(|name| name.as_str());
@@ -77,14 +72,14 @@ fn candidates(named: Named) -> Vec<CompletionCandidate> {
     names().into_iter().flatten().map(CompletionCandidate::new).collect()
 }
 
-/// What the words so far say.
+/// The broker and topic selected by the partial command line.
 struct Typed {
     broker: Target,
     topic: Option<TopicName>,
 }
 
 impl Typed {
-    /// The words are behind the `--` with which the shell calls.
+    /// Parses the partial command line, which the shell passes after `--`.
     fn read() -> Option<Typed> {
         let words = std::env::args_os().skip_while(|word| word != "--").skip(1);
         let matches = Cli::command().ignore_errors(true).try_get_matches_from(words).ok()?;
@@ -127,7 +122,7 @@ async fn names(named: Named, typed: Typed) -> Result<BTreeSet<String>, OpError> 
                 let mut topics = session.topics().await?;
                 let known = call(topics.list_namespace_topics(NamespaceRequest { name })).await;
                 let topics = known.map_err(failed)?.topics.into_iter();
-                // All partitions of a topic together have its name.
+                // Offer a partitioned topic once, under its base name.
                 names.extend(topics.map(|topic| match TopicName::parse(&topic.name) {
                     Ok(name) => name.base().to_string(),
                     Err(_) => topic.name,

@@ -1,10 +1,7 @@
-//! `danube doctor`: what is in a stopped data directory, what is wrong with it, and, with
-//! `--repair`, what can be done.
+//! `danube doctor`: prints the log's inspection and repair reports for a stopped data directory.
 //!
-//! The looking and the repairing are the log's own (`danube_store::doctor`); this prints them.
-//!
-//! Law: exit code 0 says that everything promised is there; 1 that something was lost or is
-//! damaged, or that the directory cannot be looked at; 2 that the command was wrong.
+//! Exit code 0 means no damage, 1 means data is lost, damaged or unreadable, and 2 is a usage
+//! error.
 
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -19,17 +16,17 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Explain the files of a stopped data directory, find damage, and repair what can be repaired
+/// Inspect the data directory of a stopped broker, and find or repair damage
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// The data directory of a broker, or a directory with its journal
+    /// A broker's data directory, or its journal directory
     #[arg(value_name = "DATA_DIR")]
     data_dir: PathBuf,
-    /// Repair what can be repaired; everything that changes is kept in `quarantine/` first
+    /// Repair the damage; originals of changed files are saved in `quarantine/` first
     #[arg(long)]
     repair: bool,
-    /// Have the next start of the broker take the log in this directory as it is, though it is
-    /// missing, or older or newer than the catalog
+    /// Let the next broker start accept this log even if it is missing, or older or newer than the
+    /// catalog
     #[arg(long, conflicts_with = "repair")]
     accept_lost_log: bool,
     /// How to print the report
@@ -37,14 +34,10 @@ pub struct Arguments {
     output: Format,
 }
 
-/// Looks, repairs if asked to, and prints what was found.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage) when it is no data directory,
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when it is in use, cannot be read, or has
-/// damage.
+/// Inspects the directory, repairs it if requested, and prints the report. Fails if the directory
+/// is in use, unreadable or damaged.
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
-    // What has left for a shared store is no damage.
+    // Segments offloaded to the object store must not be reported as missing.
     let disk: Arc<dyn Disk> =
         Arc::new(AwayDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
     if arguments.accept_lost_log {
@@ -63,7 +56,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     verdict(&report, &report, false)
 }
 
-/// Notes in the log's directory that its loss is accepted; `dir` may be the data directory too.
+/// Writes the marker that accepts a lost log. `dir` is the log directory or the data directory.
 fn accept(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
     let is_data_dir = dir.join("raft").join(CATALOG_FILE_NAME).is_file();
     let log = if is_data_dir { dir.join("wal") } else { dir.to_path_buf() };
@@ -101,11 +94,11 @@ fn refused(error: OpenError) -> Failure {
     }
 }
 
-/// Where the parts of a data directory are.
+/// Paths of the journal and the catalog in a data directory.
 struct Place {
     data_dir: PathBuf,
     journal: PathBuf,
-    /// The catalog's file and its size.
+    /// Path and size in bytes of the catalog file.
     catalog: Option<(PathBuf, u64)>,
 }
 

@@ -1,37 +1,34 @@
-//! How a command fails: one clear sentence, what to do about it, and an exit code.
+//! Command failures: a message, an optional remedy and an exit code.
 //!
-//! Law: every command ends through [`Failure::report`] or with exit code 0; nothing else in this
-//! crate calls `exit` or prints an error.
+//! Commands return a [`Failure`] instead of calling `exit` or printing the error themselves.
 
 use danube_core::{Fault, FaultKind};
 use danube_ops::{ErrorKind, OpError};
 use std::process::ExitCode;
 
-/// Why a command did not end well, as scripts see it.
+/// Process exit code of a command that ended early or failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// The reader of stdout has seen enough (`danube consume | head`). No error at all.
+    /// The reader of stdout closed the pipe (`danube consume | head`). Not an error.
     PipeClosed = 0,
-    /// The server, or this machine, said no.
+    /// The server or the operating system rejected the operation.
     Refused = 1,
     /// A flag, a configuration key or a file given by the user is wrong.
     Usage = 2,
-    /// No server answers at that address.
+    /// The server could not be reached.
     Unreachable = 3,
     /// Some of the work was done, and some was refused.
     Partial = 4,
-    /// A dry run that would have changed something. No error at all.
+    /// A dry run found changes to apply. Not an error.
     Pending = 10,
 }
 
-/// One failed command.
 #[derive(Debug)]
 pub struct Failure {
-    /// The exit code.
     pub exit: Exit,
     /// What failed, on what, and why: lower case, no final dot.
     pub message: String,
-    /// What to do next.
+    /// Suggested remedy, printed after the message.
     pub help: Option<String>,
 }
 
@@ -40,37 +37,31 @@ impl Failure {
         Failure { exit, message: message.into(), help: None }
     }
 
-    /// [`Exit::Refused`].
     pub fn refused(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Refused, message)
     }
 
-    /// [`Exit::Usage`].
     pub fn usage(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Usage, message)
     }
 
-    /// [`Exit::Unreachable`].
     pub fn unreachable(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Unreachable, message)
     }
 
-    /// [`Exit::Partial`].
     pub fn partial(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Partial, message)
     }
 
-    /// [`Exit::PipeClosed`].
     pub fn pipe_closed() -> Failure {
         Failure::new(Exit::PipeClosed, "stdout was closed")
     }
 
-    /// [`Exit::Pending`].
     pub fn pending() -> Failure {
         Failure::new(Exit::Pending, "nothing was changed yet")
     }
 
-    /// Adds what to do next.
+    /// Attaches a suggested remedy.
     pub fn help(self, help: impl Into<String>) -> Failure {
         Failure { help: Some(help.into()), ..self }
     }
@@ -87,7 +78,7 @@ impl Failure {
     }
 }
 
-/// A name or an intent that the user typed and that cannot be.
+/// Maps invalid user input to a usage error and any other fault to a refusal.
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Failure {
         match fault.kind {
@@ -97,7 +88,6 @@ impl From<Fault> for Failure {
     }
 }
 
-/// What an operation could not do.
 impl From<OpError> for Failure {
     fn from(error: OpError) -> Failure {
         let exit = match error.kind {

@@ -1,6 +1,4 @@
-//! `danube health`: whether a broker on this machine is ready, for probes that have no HTTP client.
-//!
-//! It asks `/readyz` and says yes with exit code 0. Law: it ends within its time limit.
+//! `danube health`: queries `/readyz`, for readiness probes that have no HTTP client.
 
 use crate::failure::Failure;
 use crate::output;
@@ -8,10 +6,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Bytes of an answer that are looked at.
+/// Maximum number of bytes read from the HTTP response.
 const ANSWER_LEN_MAX: usize = 4_096;
 
-/// Ask a broker whether it is ready; exit code 0 says yes
+/// Check whether a broker is ready; exits with 0 if it is
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// The broker's HTTP address
@@ -22,19 +20,15 @@ pub struct Arguments {
         default_value = "127.0.0.1:8080"
     )]
     http_addr: String,
-    /// How long it may take to answer, in milliseconds
+    /// Response timeout in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2_000)]
     timeout_ms: u64,
 }
 
-/// Asks once.
-///
-/// # Errors
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when it is not ready,
-/// [`Exit::Unreachable`](crate::failure::Exit::Unreachable) when nobody answers in time.
+/// Probes the broker once. Fails if it is not ready or does not respond within the timeout.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { http_addr, timeout_ms } = arguments;
-    // Where it listens on every address, this machine is one of them.
+    // Reach a wildcard listener through loopback.
     let address = http_addr.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
     let asked = tokio::time::timeout(Duration::from_millis(timeout_ms), ask(&address)).await;
     let why = match asked {
@@ -48,17 +42,17 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 
 async fn ask(address: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
-    // A loopback listener refuses names that it does not know.
+    // A loopback listener rejects unknown `Host` names, so send the IP address.
     let host = stream.peer_addr()?;
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
-    // Who listens there and breaks off is something else than a broker; what it said tells.
+    // Ignore read errors: the bytes received so far show whether this is a broker.
     let _ = stream.take(ANSWER_LEN_MAX as u64).read_to_end(&mut answer).await;
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// Looks at the answer.
+/// Converts the HTTP response to the command's result.
 fn judge(address: &str, answer: &str) -> Result<(), Failure> {
     let status = answer.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.split(' ').next());
     let body = answer.rsplit("\r\n\r\n").next().unwrap_or("").trim();

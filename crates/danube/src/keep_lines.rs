@@ -1,6 +1,5 @@
-//! Hands the lines of the log to the broker too, which keeps the last of them for administrators.
-//!
-//! Law: what is not logged is not kept: the filter of the log stands before both.
+//! Copies log events that pass the log filter to the broker's in-memory buffer, which
+//! administrators can query.
 
 use danube_broker::{LogLine, Logs};
 use danube_core::WallMs;
@@ -11,7 +10,7 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// Where lines are kept.
+/// Tracing layer that appends each event to the broker's buffer of recent log lines.
 #[derive(Debug)]
 pub struct KeepLines(pub Logs);
 
@@ -30,7 +29,7 @@ impl<S: Subscriber> Layer<S> for KeepLines {
     }
 }
 
-/// What an event says.
+/// The message and fields of one log event.
 #[derive(Default)]
 struct Said {
     message: String,

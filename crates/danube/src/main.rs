@@ -1,16 +1,12 @@
-//! `danube`: the one binary. A broker, its clients for the command line, its operators' tool and
-//! its benchmarks.
+//! The `danube` binary: broker, command-line clients, admin tool and benchmarks.
 //!
-//! This crate translates: flags and files into options, messages into lines of text, faults into
-//! exit codes. It leaves every decision about a message to the broker.
-//!
-//! Law: stdout is for pipes and carries results only; everything else goes to stderr, and nothing
-//! ends because either cannot be written.
+//! Results go to stdout and everything else to stderr. A failed write to either never causes a
+//! panic.
 
-// They panic where that is so.
+// The print macros panic when their stream cannot be written.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-// First, for its macro.
+// Declared first so that the other modules can use its macro.
 #[macro_use]
 mod stderr;
 
@@ -50,7 +46,7 @@ use failure::Failure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::process::ExitCode;
 
-/// Small and quick for many short-lived messages; also gives memory back to the system.
+/// mimalloc is fast for many short-lived messages and returns freed memory to the system.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -73,21 +69,21 @@ enum Command {
     Consume(consume::Arguments),
     /// Create, describe and change topics, namespaces and metadata
     Ctl(ctl::Arguments),
-    /// Watch redelivery, dead letters and replay at work, with a broker of its own
+    /// Demonstrate redelivery, dead letters and replay on a temporary broker
     Demo(demo::Arguments),
-    /// Explain the files of a stopped data directory, find damage and repair it
+    /// Inspect a stopped broker's data directory and repair damage
     Doctor(doctor::Arguments),
-    /// Look at the store that a log is kept in
+    /// Inspect a log in an object store
     Tier(tier::Arguments),
-    /// Measure a broker
+    /// Run benchmarks
     Bench(bench::Arguments),
     /// Let AI agents and assistants operate a broker (Model Context Protocol)
     Mcp(mcp::Arguments),
-    /// Print a script that completes commands in a shell
+    /// Print a shell completion script
     Completions(manual::Completions),
     /// Write man pages
     Man(manual::Manual),
-    /// Ask a broker whether it is ready; exit code 0 says yes
+    /// Check whether a broker is ready; exits with 0 if it is
     Health(health::Arguments),
     /// Print the version
     Version(version::Arguments),
@@ -111,7 +107,7 @@ fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(cli.command));
-    // A second signal, or a call that hangs, must not be waited for.
+    // Do not wait for leftover tasks after a second signal or a hung call.
     runtime.shutdown_background();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -119,27 +115,25 @@ fn main() -> ExitCode {
     }
 }
 
-/// Threads that serve, or that publish and receive as fast as they can: all processors but one. On
-/// two processors that is one thread, and it is quicker than two, which would wake each other for
-/// every message.
+/// Returns the number of worker threads for `start` and `bench`: all processors but one. On two
+/// processors, one thread is faster than two, which would wake each other for every message.
 fn workers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     processors.saturating_sub(1).max(1)
 }
 
-/// Memory grows by small pages: the kernel clears a huge one at its first touch, and on a virtual
-/// machine that may take milliseconds in which the thread that touched it serves nobody.
+/// Disables transparent huge pages. The kernel zeroes one on first touch, which can stall a thread
+/// for milliseconds on a virtual machine.
 fn do_without_huge_pages() {
-    // Where that is refused all works the same, only less evenly.
+    // A failure only makes latency less even.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Files and connections up to what the system allows at most: the usual limit of 1,024 is for
-/// programs that cannot have more. The broker keeps within what there is.
+/// Raises the soft limit on open files, usually 1,024, to the hard limit.
 fn use_all_descriptors() {
     let limit = getrlimit(Resource::Nofile);
-    // Where that is refused, the old limit holds.
+    // On failure the broker works within the old limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 

@@ -1,5 +1,4 @@
-//! `danube completions` and `danube man`: what shells and `man` read, made from the command line
-//! itself.
+//! `danube completions` and `danube man`, both generated from the clap definitions.
 
 #[cfg(test)]
 mod unlisted;
@@ -21,15 +20,12 @@ pub struct Completions {
 /// Flags of `danube man`.
 #[derive(Debug, clap::Args)]
 pub struct Manual {
-    /// The directory that the pages are written to; made if missing
+    /// Output directory, created if missing
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
 
-/// Prints the script.
-///
-/// # Errors
-/// When stdout cannot be written.
+/// Prints the shell completion script.
 pub fn completions(arguments: &Completions) -> Result<(), Failure> {
     let shell = arguments.shell.to_string();
     let script = complete::script(&shell)
@@ -37,10 +33,7 @@ pub fn completions(arguments: &Completions) -> Result<(), Failure> {
     output::line(script.trim_end())
 }
 
-/// Writes one page for each command and verb.
-///
-/// # Errors
-/// When the directory cannot be written.
+/// Writes one man page for each command and subcommand.
 pub fn pages(arguments: &Manual, mut command: Command) -> Result<(), Failure> {
     let dir = &arguments.dir;
     std::fs::create_dir_all(dir).map_err(|error| cannot(dir, &error))?;

@@ -1,25 +1,21 @@
-//! Tells the service manager that started us how far we are: `Type=notify` of systemd, which is one
-//! datagram to a socket that it names.
-//!
-//! Law: without such a manager nothing happens, and a manager that does not listen is no reason to
-//! stop.
+//! Sends systemd `Type=notify` status datagrams. Does nothing without `NOTIFY_SOCKET`; a failed
+//! send is only logged.
 
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The variable that names the socket.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// The broker serves.
+/// Notifies systemd that the broker is serving.
 pub fn ready() {
     tell("READY=1");
 }
 
-/// Gives a start that is making progress ten more minutes.
+/// Extends systemd's startup timeout by ten minutes.
 pub fn extend_start_timeout() {
     tell("EXTEND_TIMEOUT_USEC=600000000");
 }
 
-/// The broker has begun to stop.
+/// Notifies systemd that shutdown has begun.
 pub fn stopping() {
     tell("STOPPING=1");
 }
@@ -35,7 +31,7 @@ fn tell(state: &str) {
 
 fn send(socket: &str, state: &str) -> std::io::Result<()> {
     let address = match socket.strip_prefix('@') {
-        // No file, but a name of the system's own.
+        // A leading `@` selects Linux's abstract socket namespace.
         Some(name) => abstract_address(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };

@@ -1,7 +1,5 @@
-//! What goes to stdout, where pipes read it. Everything else goes to stderr.
-//!
-//! Law: a line is written whole and flushed before the command goes on, so that a reader sees it
-//! while the command still runs.
+//! Writes command results to stdout. Each line is flushed at once, so a pipe sees it while the
+//! command runs.
 
 use crate::failure::Failure;
 use crate::yaml;
@@ -10,35 +8,28 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::io::{ErrorKind, Write};
 
-/// How a command prints its result. The same words everywhere that there is `--output`.
+/// Output format selected by `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
-    /// For people
+    /// Human-readable text
     #[default]
     #[value(alias = "table")]
     Text,
-    /// For programs
+    /// A JSON document
     Json,
-    /// For programs that read lines: a document on each
+    /// One JSON document per line
     Jsonl,
-    /// For programs and people
+    /// A YAML document
     Yaml,
 }
 
-/// Writes `text` and a line end to stdout. Control characters are escaped in a way that keeps the
-/// value of a JSON or YAML document.
-///
-/// # Errors
-/// [`Exit::PipeClosed`](crate::failure::Exit::PipeClosed) when nobody reads any more;
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when the disk behind stdout is full.
+/// Writes `text` and a newline to stdout. Control characters are escaped in a way that keeps the
+/// value of a JSON or YAML document. Fails if the pipe is closed or the disk is full.
 pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {
     styled_line(escape_document(text.as_ref()))
 }
 
-/// Writes `text` with its escape sequences. It must not hold stored text.
-///
-/// # Errors
-/// As [`line`].
+/// Writes a line to stdout without escaping ANSI sequences. `text` must not contain untrusted data.
 pub fn styled_line(text: impl AsRef<str>) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
     let written =
@@ -49,10 +40,7 @@ pub fn styled_line(text: impl AsRef<str>) -> Result<(), Failure> {
     })
 }
 
-/// Writes a result: `text` where it is for people, which may be nothing, else `document`.
-///
-/// # Errors
-/// As [`line`].
+/// Prints `text` in the text format, unless it is empty, and `document` in the other formats.
 pub fn print(format: Format, document: &Value, text: &str) -> Result<(), Failure> {
     match (format, document) {
         (Format::Text, _) if text.is_empty() => Ok(()),
@@ -67,11 +55,8 @@ pub fn print(format: Format, document: &Value, text: &str) -> Result<(), Failure
     }
 }
 
-/// Writes some of many results that come one after another, with no end at which a document around them could
-/// be closed: so JSON has each on a line of its own, and YAML is a list that grows.
-///
-/// # Errors
-/// As [`line`].
+/// Prints one batch of an open-ended stream of results. JSON output has one result per line, and
+/// YAML output is a growing list.
 pub fn print_more<T: Serialize>(
     format: Format,
     results: &[T],

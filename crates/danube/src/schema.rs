@@ -1,7 +1,6 @@
-//! Schemas on the command line: which one a producer follows, and payloads from JSON and back.
+//! Schema flags, and conversion of payloads from and to JSON through the SDK.
 //!
-//! Definitions come from the registry by the client library, which encodes and decodes by them. What
-//! compatibility means is left to the broker. Law: a payload that its schema does not decode is shown as it is, never dropped.
+//! A payload that fails to decode is shown raw, never dropped.
 
 use crate::channel::{self, Target, call};
 use crate::failure::Failure;
@@ -18,24 +17,24 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Schemas that a consumer keeps; the wire lets producers name any number.
+/// Maximum number of schemas a consumer caches; messages can refer to any number of them.
 const KEPT_MAX: usize = 1_000;
 
-/// Which schema messages follow.
+/// Flags that select the schema of published messages.
 #[derive(Debug, clap::Args)]
 pub struct SchemaArguments {
-    /// The schema subject that messages follow; JSON is encoded by an Avro or Protobuf schema, and
-    /// checked by any other
+    /// Schema subject of the messages; JSON input is encoded with an Avro or Protobuf schema, and
+    /// validated against any other
     #[arg(long, value_name = "SUBJECT")]
     schema_subject: Option<String>,
-    /// Follow this version [default: the latest]
+    /// Use this schema version [default: the latest]
     #[arg(long, value_name = "N", requires = "schema_subject")]
     schema_version: Option<u32>,
-    /// Follow the latest version, which must be at least this one
+    /// Use the latest schema version, which must be at least N
     #[arg(long, value_name = "N", requires = "schema_subject", conflicts_with = "schema_version")]
     schema_min_version: Option<u32>,
-    /// Register this definition first, and follow it; the subject, where none is given, is the topic's
-    /// name with `-` for each `/`
+    /// Register this schema definition and use it; the subject defaults to the topic name with `-`
+    /// for each `/`
     #[arg(
         long,
         value_name = "FILE",
@@ -43,7 +42,7 @@ pub struct SchemaArguments {
         conflicts_with_all = ["schema_version", "schema_min_version"]
     )]
     schema_file: Option<PathBuf>,
-    /// The type of that definition: avro, json_schema, protobuf, string, number or bytes
+    /// Type of --schema-file: avro, json_schema, protobuf, string, number or bytes
     #[arg(long, value_name = "TYPE", requires = "schema_file")]
     schema_type: Option<String>,
     /// Do not check payloads against a JSON, string or number schema before sending them
@@ -69,10 +68,7 @@ pub struct AvroArguments {
 }
 
 impl SchemaArguments {
-    /// The version that was asked for; `None` when none was.
-    ///
-    /// # Errors
-    /// It is not registered, cannot be, or is too old.
+    /// Fetches or registers the schema selected by the flags. Returns `None` if they select none.
     pub async fn resolve(
         &self,
         broker: &Target,
@@ -134,7 +130,7 @@ async fn register(
     Ok(answer.version)
 }
 
-/// A registered version, ready to encode and decode.
+/// Encodes, decodes and validates payloads with one registered schema version.
 #[derive(Debug, Clone)]
 pub struct Codec {
     schema: Arc<Schema>,
@@ -144,7 +140,6 @@ pub struct Codec {
 }
 
 impl Codec {
-    /// The version.
     pub fn schema(&self) -> &Schema {
         &self.schema
     }
@@ -153,7 +148,7 @@ impl Codec {
         self.schema.kind().parse().ok()
     }
 
-    /// Whether payloads look different on the wire than as JSON.
+    /// Returns whether the schema has a binary encoding (Avro or Protobuf).
     fn encodes(&self) -> bool {
         matches!(self.kind(), Some(SchemaType::Avro | SchemaType::Protobuf))
     }
@@ -168,19 +163,14 @@ impl Codec {
         self.encodes() || self.kind() == Some(SchemaType::JsonSchema)
     }
 
-    /// Returns `payload` as it is, if it fits.
-    ///
-    /// # Errors
-    /// What does not fit, and where.
+    /// Validates `payload` against the schema and returns it unchanged. The error locates the
+    /// mismatch.
     pub fn check(&self, payload: &[u8]) -> Result<Bytes, String> {
         self.schema.validate(payload).map_err(misfit)?;
         Ok(Bytes::copy_from_slice(payload))
     }
 
-    /// A JSON text as a payload.
-    ///
-    /// # Errors
-    /// It is not JSON, or does not fit, and where.
+    /// Encodes JSON text as a payload. Fails if it is not JSON or does not match the schema.
     pub fn encode(&self, text: &str) -> Result<Bytes, String> {
         if !self.encodes() {
             return self.check(text.as_bytes());
@@ -202,34 +192,29 @@ fn misfit(error: danube_sdk::Error) -> String {
     }
 }
 
-/// A payload as its schema reads it.
+/// A payload decoded to JSON with its schema.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decoded {
-    /// The language of the schema.
     pub kind: SchemaType,
-    /// What it says.
     pub value: Value,
 }
 
-/// Decodes what a consumer receives. Each version is fetched once.
+/// Decodes received payloads, caching each schema version that it fetches.
 #[derive(Debug)]
 pub struct Decoder {
     client: Client,
     form: AvroJson,
-    /// `None` where a version is not to be had, or payloads need no decoding.
+    /// Codecs by schema id and version. `None` if the fetch failed or payloads need no decoding.
     known: HashMap<(u64, Option<u32>), Option<Codec>>,
 }
 
 impl Decoder {
-    /// By the registry of `broker`.
-    ///
-    /// # Errors
-    /// The address is none.
+    /// Creates a decoder that uses the schema registry of `broker`.
     pub fn new(broker: &Target, avro: &AvroArguments) -> Result<Decoder, Failure> {
         Ok(Decoder { client: client(broker)?, form: avro.avro_json, known: HashMap::new() })
     }
 
-    /// The payload as its schema reads it; `None` when it has none that encodes, or does not fit.
+    /// Decodes an Avro or Protobuf payload. Returns `None` for other payloads or if decoding fails.
     pub async fn decode(
         &mut self,
         schema: Option<(u64, Option<u32>)>,

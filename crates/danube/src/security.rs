@@ -1,7 +1,6 @@
-//! Flags and variables by which connections are encrypted and callers known, the same for every command
-//! that talks to a broker.
+//! TLS and token flags shared by all client commands.
 //!
-//! Law: secrets are never printed, and a file that cannot be used is told before anything is sent.
+//! Secrets are never printed, and an unusable file is reported before anything is sent.
 
 use crate::config::Hidden;
 use crate::failure::Failure;
@@ -11,10 +10,10 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 use danube_wire::connect::{Credentials, Token};
 use std::path::{Path, PathBuf};
 
-/// Where help has these flags.
+/// Heading of these flags in `--help`.
 const HEADING: &str = "Security";
 
-/// What the variables of operators' tools are called.
+/// Maps each security flag to its environment variable in the admin commands.
 const OF_ADMINISTRATION: [(&str, &str); 5] = [
     ("tls", "DANUBE_ADMIN_TLS"),
     ("ca", "DANUBE_ADMIN_CA"),
@@ -23,32 +22,32 @@ const OF_ADMINISTRATION: [(&str, &str); 5] = [
     ("token", "DANUBE_ADMIN_TOKEN"),
 ];
 
-/// What a secured connection needs.
+/// TLS and token flags of a client command.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Security {
-    /// Encrypt the connection; so do https:// and the flags below
+    /// Use TLS; implied by https:// and by the flags below
     #[arg(help_heading = HEADING, long, env = "DANUBE_TLS", value_parser = FalseyValueParser::new())]
     pub tls: bool,
-    /// The authority that the broker's certificate must come from [default: those that the system trusts]
+    /// CA certificate that verifies the broker [default: those that the system trusts]
     #[arg(help_heading = HEADING, long, value_name = "FILE", env = "DANUBE_CA")]
     pub ca: Option<PathBuf>,
-    /// The client's own certificate
+    /// Client certificate
     #[arg(help_heading = HEADING, long, value_name = "FILE", env = "DANUBE_CERT")]
     pub cert: Option<PathBuf>,
-    /// The key of that certificate
+    /// Private key of the client certificate
     #[arg(help_heading = HEADING, long, value_name = "FILE", env = "DANUBE_KEY")]
     pub tls_key: Option<PathBuf>,
-    /// Who the caller is; what is typed here, other users of this machine can see
+    /// Authentication token; other users of this machine can see command lines
     #[arg(help_heading = HEADING, long, value_name = "TOKEN", env = "DANUBE_TOKEN", hide_env_values = true)]
     pub token: Option<Hidden>,
-    /// The file that has that token; it is read again whenever it is needed
+    /// File with the authentication token; reread on each use
     #[arg(help_heading = HEADING, long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }
 
 impl Security {
-    /// What is given here, and the rest from `other`. A certificate stays with its key, and of tokens there
-    /// is one.
+    /// Fills unset values from `other`. The certificate and key are taken as a pair, and so are the
+    /// token and token file.
     #[must_use]
     pub fn or(self, other: Security) -> Security {
         let (cert, tls_key) = match self.cert.is_some() || self.tls_key.is_some() {
@@ -69,7 +68,7 @@ impl Security {
         }
     }
 
-    /// Only what was typed, and not what the environment says.
+    /// Keeps only values given on the command line, dropping those from environment variables.
     #[must_use]
     pub fn typed(self, matches: &ArgMatches) -> Security {
         let is_typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
@@ -83,10 +82,7 @@ impl Security {
         }
     }
 
-    /// The token that is given, as it is now.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage), naming the file that cannot be read.
+    /// Returns the token, rereading the token file if one is set.
     pub fn token(&self) -> Result<Option<String>, Failure> {
         match &self.token_file {
             Some(path) => read_token(path).map(Some).map_err(Failure::usage),
@@ -94,10 +90,7 @@ impl Security {
         }
     }
 
-    /// Reads the files.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage), naming the file that cannot be used.
+    /// Loads and validates the certificate, key and token files. The error names the unusable file.
     pub fn credentials(&self) -> Result<Credentials, Failure> {
         let ca = self.ca.as_deref().map(|path| {
             let credentials = Credentials { ca: Some(read(path)?), ..Credentials::default() };
@@ -150,7 +143,7 @@ fn checked(path: &Path, credentials: &Credentials) -> Result<(), Failure> {
     checked.map_err(|why| Failure::usage(format!("file `{}`: {why}", path.display())))
 }
 
-/// The same for operators' tools, whose variables have names of their own.
+/// The security flags of admin commands, which read `DANUBE_ADMIN_*` variables.
 #[derive(Debug, Clone)]
 pub struct Administration(pub Security);
 

@@ -1,14 +1,10 @@
-//! The signals that ask a command to end, SIGTERM and Ctrl-C, and the one that has it read files again.
-//!
-//! Law: a signal that arrives between two waits is seen by the second.
+//! Handles SIGTERM and SIGINT (shut down) and SIGHUP (reload files). A signal that arrives between
+//! two waits is not lost.
 
 use crate::failure::Failure;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Hears of each SIGHUP from now on, which no longer ends the process.
-///
-/// # Errors
-/// As [`Signals::listen`].
+/// Returns a stream of SIGHUP signals, which then no longer terminate the process.
 pub fn hangups() -> Result<Signal, Failure> {
     listen(SignalKind::hangup())
 }
@@ -18,7 +14,7 @@ fn listen(kind: SignalKind) -> Result<Signal, Failure> {
         .map_err(|error| Failure::refused(format!("signals cannot be listened for: {error}")))
 }
 
-/// The signals that ask for an end.
+/// Listener for the shutdown signals, SIGTERM and SIGINT.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
@@ -26,10 +22,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Listens from now on; the signals no longer end the process by themselves.
-    ///
-    /// # Errors
-    /// [`Exit::Refused`](crate::failure::Exit::Refused) when the system does not allow it.
+    /// Installs handlers for SIGTERM and SIGINT, which then no longer terminate the process.
     pub fn listen() -> Result<Signals, Failure> {
         Ok(Signals {
             terminate: listen(SignalKind::terminate())?,
@@ -37,7 +30,7 @@ impl Signals {
         })
     }
 
-    /// Waits for one, and names it.
+    /// Waits for a shutdown signal and returns its name.
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",

@@ -1,9 +1,7 @@
-//! `danube start`: a broker in the foreground, from flags to the last byte on disk.
+//! `danube start`: runs a broker in the foreground.
 //!
-//! It prints one line on stdout, once everything is served; logs, with the progress of a long start, go
-//! to stderr. The first SIGTERM or Ctrl-C drains and stops, a second one ends at once.
-//!
-//! Law: the ready line is printed after the sockets accept and never before.
+//! The ready line goes to stdout only once all listeners accept connections; logs go to stderr. The
+//! first SIGTERM or Ctrl-C drains and stops the broker, and a second one exits immediately.
 
 use crate::config::{Flags, LogFormat, Settings};
 use crate::failure::Failure;
@@ -26,7 +24,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-/// Bytes after which it is said how far a restore has come.
+/// Number of restored bytes between progress log lines.
 const PROGRESS_BYTES: u64 = 256 << 20;
 
 /// Run a broker
@@ -34,15 +32,15 @@ const PROGRESS_BYTES: u64 = 256 << 20;
 pub struct Arguments {
     #[command(flatten)]
     flags: Flags,
-    /// On a machine that has no log yet, go on with the one that was stored here: s3://bucket/prefix,
+    /// If there is no local log, restore it from this object store: s3://bucket/prefix,
     /// gs://bucket/prefix, az://container/prefix or file:///mnt/shared
     #[arg(long, value_name = "URL")]
     restore_from: Option<String>,
-    /// How to get in there, such as endpoint=http://127.0.0.1:9000
+    /// Object store option, such as endpoint=http://127.0.0.1:9000
     #[arg(long = "store-option", value_name = "NAME=VALUE", requires = "restore_from")]
     store_options: Vec<SecretOption>,
-    /// What has become of the broker that wrote it: gone; ended: it may live, and its log is taken away from it; stays:
-    /// it goes on, and this is a copy
+    /// State of the broker that wrote the log: gone (its machine is lost), ended (it may be
+    /// running, so fence it) or stays (it keeps running, and this is a copy)
     #[arg(
         long,
         value_enum,
@@ -52,19 +50,19 @@ pub struct Arguments {
         requires = "restore_from"
     )]
     restore_owner: Owner,
-    /// Where the write buffer is that has the newest messages, if it is not where it was; none: do without them
+    /// URL of the write buffer with the newest messages, if it has moved; none skips those messages
     #[arg(long, value_name = "URL", requires = "restore_from")]
     restore_buffer: Option<SecretUrl>,
 }
 
-/// What has become of the broker that wrote a log.
+/// State of the broker that wrote the log being restored.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Owner {
-    /// Its machine is lost. One that has written a moment ago is not
+    /// The broker's machine is lost; refused if it wrote recently
     Gone,
-    /// It may live, and its log is taken away from it
+    /// The broker may still be running; fence it and take over its log
     Ended,
-    /// It goes on, and this is a copy, which is not stored there
+    /// The broker keeps running; restore a copy that is not uploaded to the same location
     Stays,
 }
 
@@ -145,7 +143,8 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     notify::stopping();
     tracing::info!(signal = name, "draining; a second signal ends at once");
     let stop = async {
-        // Platforms say SIGTERM for a broker that may stay away; Ctrl-C is for one that is back in a moment.
+        // After SIGTERM the broker may not return, so hand its topics over. Ctrl-C implies a quick
+        // restart.
         if name == "SIGTERM" {
             broker.hand_over().await;
         }
@@ -164,7 +163,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Brings back a log that was stored elsewhere, if that is asked for and there is none here.
+/// Restores the log from an object store if `--restore-from` is given and no local log exists.
 async fn restore(
     options: &BrokerOptions,
     url: Option<String>,
@@ -195,7 +194,7 @@ async fn restore(
     Ok(())
 }
 
-/// Writes what is left of the log at the end, whichever way that comes.
+/// Guard that flushes pending log lines when dropped.
 struct Flush(Log);
 
 impl Drop for Flush {
@@ -210,7 +209,7 @@ fn start_logging(format: LogFormat, level: Option<&str>, kept: Logs) -> Result<F
         .map_err(|error| Failure::refused(format!("no thread for the log: {error}")))?;
     let flush = Flush(log.clone());
     let lines = tracing_subscriber::fmt::layer()
-        // It would say so with `eprintln!`, which panics where stderr cannot be written.
+        // Internal errors are printed with `eprintln!`, which panics if stderr cannot be written.
         .log_internal_errors(false);
     let lines = match format {
         LogFormat::Text => lines
@@ -224,7 +223,7 @@ fn start_logging(format: LogFormat, level: Option<&str>, kept: Logs) -> Result<F
     Ok(flush)
 }
 
-/// What is logged: as configured, else as the usual variable says, else what an operator wants.
+/// Builds the log filter from the configured level, else `RUST_LOG`, else `info`.
 fn filter(level: Option<&str>) -> Result<EnvFilter, Failure> {
     if let Some(level) = level {
         return Ok(EnvFilter::new(quiet(level)));
@@ -243,7 +242,8 @@ fn filter(level: Option<&str>) -> Result<EnvFilter, Failure> {
     }
 }
 
-/// Without the story that the consensus library tells, unless the directives name it themselves.
+/// Appends a directive that silences openraft's verbose logging, unless `directives` mention
+/// openraft.
 fn quiet(directives: &str) -> String {
     let says_less = ["error", "off"].iter().any(|level| directives.eq_ignore_ascii_case(level));
     if says_less || directives.contains(CONSENSUS_LOG_TARGET) {

@@ -1,9 +1,7 @@
-//! stderr: where a command speaks to people, and where a broker logs.
+//! Writes diagnostics and the broker's log to stderr.
 //!
-//! A full disk behind it, a pipe that nobody reads or one that is closed cost lines and nothing else.
-//! The standard library's `eprintln!` panics there, which ends whatever thread has something to say.
-//!
-//! Law: nothing here panics or fails, and whoever logs never waits for whoever reads.
+//! Unlike `eprintln!`, nothing here panics on a full disk or closed pipe; lines are dropped
+//! instead. Logging never blocks on a slow reader.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -14,12 +12,12 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::Builder;
 use std::time::Duration;
 
-/// Lines of the log that wait to be written; further ones are lost.
+/// Maximum number of queued log lines; further lines are dropped.
 const LINES_MAX: usize = 4_096;
-/// How long the end of the process waits for the last lines.
+/// How long process exit waits for queued log lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints a line on stderr through [`print_line`], and goes on where that is not possible.
+/// Prints a line to stderr through [`print_line`], ignoring write errors.
 macro_rules! tell {
     ($($text:tt)*) => { $crate::stderr::print_line(format_args!($($text)*)) };
 }
@@ -30,19 +28,19 @@ pub fn print_line(text: fmt::Arguments<'_>) {
     print(format_args!("{}\n", lines.join("\n")));
 }
 
-/// Prints `text` as it is.
+/// Prints `text` to stderr without escaping.
 pub fn print(text: fmt::Arguments<'_>) {
-    // In one piece, so that lines of several threads stay whole.
+    // A single write keeps lines from different threads from interleaving.
     let _ = io::stderr().lock().write_all(text.to_string().as_bytes());
 }
 
 enum Entry {
     Line(Vec<u8>),
-    /// Everything before it is written.
+    /// Flush marker, signalled once all earlier lines are written.
     Flushed(SyncSender<()>),
 }
 
-/// Takes lines and writes them from a thread of its own.
+/// Non-blocking log writer that queues lines for a background thread.
 #[derive(Clone)]
 pub struct Log {
     entries: SyncSender<Entry>,
@@ -50,10 +48,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// A log that goes to `target`.
-    ///
-    /// # Errors
-    /// When there is no thread to be had.
+    /// Spawns the thread that writes log lines to `target`.
     pub fn start(target: impl Write + Send + 'static) -> io::Result<Log> {
         let (entries, waiting) = sync_channel(LINES_MAX);
         let log = Log { entries, lost: Arc::default() };
@@ -64,17 +59,17 @@ impl Log {
         Ok(log)
     }
 
-    /// Waits until the lines so far are written, unless that takes long.
+    /// Waits up to [`FLUSH_TIMEOUT`] for queued lines to be written.
     pub fn flush(&self) {
         let (done, flushed) = sync_channel(1);
-        // Where there is no room, nobody reads them.
+        // A full queue means that the reader is stuck, so do not wait.
         if self.entries.try_send(Entry::Flushed(done)).is_ok() {
             let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 }
 
-/// One event is one write, whole.
+/// Each `write` call must hold one whole log event.
 impl Write for Log {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.entries.try_send(Entry::Line(line.to_vec())).is_err() {
@@ -111,7 +106,7 @@ mod tests {
     use super::*;
     use std::sync::Mutex;
 
-    /// Refuses its first write, and waits before it until the gate is open.
+    /// Test writer that blocks until `gate` is closed, then fails its first write.
     struct Stuck {
         gate: Receiver<()>,
         refuses: bool,
@@ -120,7 +115,7 @@ mod tests {
 
     impl Write for Stuck {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            // An error says that the gate is open for good.
+            // `recv` fails at once after the sender is dropped.
             let _ = self.gate.recv();
             if std::mem::take(&mut self.refuses) {
                 return Err(io::ErrorKind::StorageFull.into());
@@ -140,7 +135,7 @@ mod tests {
         let written = Arc::new(Mutex::new(Vec::new()));
         let target = Stuck { gate, refuses: true, written: Arc::clone(&written) };
         let mut log = Log::start(target).expect("a thread");
-        // One may be in the writer's hands already.
+        // The writer thread may already have taken one line.
         for _ in 0..LINES_MAX + 11 {
             log.write_all(b"line\n").expect("a log takes everything");
         }

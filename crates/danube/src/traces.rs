@@ -1,11 +1,9 @@
-//! Where the broker's spans go: OTLP over gRPC, if anybody asked for it.
+//! Exports the broker's spans with OTLP over gRPC.
 //!
-//! It is off without `--otlp-endpoint` and without the variables that OpenTelemetry defines for it.
-//! Those count for everything that has no flag: TLS, headers, time limits, the names of the service.
-//! A platform may set them for all its programs, so one that cannot be followed only turns traces off.
-//! What is left to others: which messages get spans (the broker).
-//!
-//! Law: a collector that is slow or gone costs spans and a line in the log, never a message.
+//! Export is enabled by `--otlp-endpoint` or the standard OpenTelemetry variables, which also set
+//! TLS, headers, timeouts and the service name. A platform may set them for every program, so an
+//! unsupported value only disables tracing. A slow or missing collector loses spans, never
+//! messages.
 
 use crate::failure::Failure;
 use opentelemetry::KeyValue;
@@ -17,10 +15,10 @@ use opentelemetry_sdk::trace::SdkTracerProvider;
 use std::sync::Arc;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity, Uri};
 
-/// Variables that name the service.
+/// OpenTelemetry variables that can set the service name.
 const NAME_VARIABLES: [&str; 2] = ["OTEL_SERVICE_NAME", "OTEL_RESOURCE_ATTRIBUTES"];
 
-/// The exporter, if there is one.
+/// The span exporter; holds `None` when tracing is off.
 #[derive(Debug)]
 pub struct Traces(Option<SdkTracerProvider>);
 
@@ -123,16 +121,16 @@ impl Traces {
         Ok(Traces(Some(provider)))
     }
 
-    /// What spans are made with.
+    /// Returns the tracer, or `None` when tracing is off.
     pub fn tracer(&self) -> Option<Arc<BoxedTracer>> {
         let tracer = self.0.as_ref()?.tracer("danube");
         Some(Arc::new(BoxedTracer::new(Box::new(tracer))))
     }
 
-    /// Sends what is left, and says so if that fails.
+    /// Flushes pending spans and logs a warning on failure.
     pub async fn finish(self) {
         let Some(provider) = self.0 else { return };
-        // It waits for its own thread, which needs this runtime for the connection.
+        // `shutdown` blocks on the exporter thread, whose connection needs this runtime.
         let ended = tokio::task::spawn_blocking(move || provider.shutdown()).await;
         if let Ok(Err(error)) = ended {
             tracing::warn!(%error, "the last traces could not be sent");

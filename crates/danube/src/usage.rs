@@ -30,9 +30,9 @@ pub fn clean(mut error: Error, command: &Command, words: &[OsString]) -> Error {
     if !is_changed {
         return error;
     }
-    // A tip repeats the value.
+    // clap's suggestion would repeat the value.
     error.remove(ContextKind::Suggested);
-    // So may the error of a value's own parser, which cannot be replaced.
+    // A value parser's error may repeat it too, and cannot be replaced in place.
     match error.source() {
         Some(_) => Error::raw(error.kind(), with_clean_source(&error)),
         None => error,

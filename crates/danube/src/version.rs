@@ -1,7 +1,5 @@
-//! `danube version`: what this binary is, and with `--json` what it was made from and what files it
-//! reads.
-//!
-//! Law: what is not known is `null`, never a guess.
+//! `danube version`: prints the version and, with `--json`, build details and storage format
+//! versions. Unknown values are `null`.
 
 use crate::failure::Failure;
 use crate::output;
@@ -10,15 +8,11 @@ use serde_json::{Value, json};
 /// Print the version
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Print version, commit, compiler and formats for programs
+    /// Print the version, commit, compiler and format versions as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Prints it.
-///
-/// # Errors
-/// When stdout cannot be written.
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     if arguments.json {
         return output::line(format!("{:#}", whole()));

@@ -1,4 +1,4 @@
-//! Which of the two wires a command of this binary speaks as a client.
+//! Selects the client protocol and converts SDK errors to command failures.
 
 use crate::failure::Failure;
 use danube_core::FaultKind;
@@ -6,15 +6,14 @@ use danube_core::FaultKind;
 /// The protocol between this command and the broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Wire {
-    /// Streams of batches, `danube.stream.v1`
+    /// The native protocol: streamed batches, `danube.stream.v1`
     #[default]
     Native,
-    /// One call per message, as the published clients do it
+    /// The compatible API: one RPC per message, as the upstream clients use
     Compatible,
 }
 
-/// What the client library could not do. `doing` is what failed, such as
-/// ``no producer on topic `/n/t` ``.
+/// Converts an SDK error to a command failure. `doing` describes the failed action.
 pub fn failure(doing: &str, error: &danube_sdk::Error) -> Failure {
     use danube_sdk::Error;
     match error {

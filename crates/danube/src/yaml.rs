@@ -1,7 +1,7 @@
-//! YAML of the user's files into typed values, and results as YAML.
+//! Deserializes YAML files and prints results as YAML.
 //!
-//! Text becomes a tree whose every node knows its line (`danube_catalog::manifest`, as for manifests);
-//! this hands the tree to serde. Law: an error names the key and the line.
+//! The catalog's manifest parser builds a tree with line numbers, so every error names its key and
+//! line.
 
 use danube_catalog::manifest::{self, Node, NodeValue};
 use serde::de::value::{MapDeserializer, SeqDeserializer};
@@ -10,10 +10,7 @@ use serde::{Deserialize, forward_to_deserialize_any};
 use serde_json::Value;
 use std::fmt;
 
-/// Reads a file with one document; `None` where it has nothing.
-///
-/// # Errors
-/// What is wrong, with key and line.
+/// Parses a single YAML document. Returns `None` for an empty file; errors name the key and line.
 pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
     let documents = manifest::read_settings(text).map_err(|problem| {
         let line = problem.at.map_or_else(String::new, |at| format!(" at line {}", at.line));
@@ -40,11 +37,11 @@ fn whole_number(word: &str) -> Result<u64, std::num::ParseIntError> {
     }
 }
 
-/// A node, and its key if it has one.
+/// Serde deserializer over a YAML node and its mapping key, if any.
 #[derive(Clone, Copy)]
 struct At<'a>(&'a Node, Option<&'a Node>);
 
-/// What serde says, and where.
+/// A deserialization error with its key path and line number.
 #[derive(Debug)]
 struct Error {
     keys: String,
@@ -102,7 +99,7 @@ impl<'de> Deserializer<'de> for At<'de> {
                     ("false" | "False" | "FALSE", ..) => visitor.visit_bool(false),
                     (_, Ok(whole), ..) => visitor.visit_u64(whole),
                     (_, _, Ok(negative), _) => visitor.visit_i64(negative),
-                    // Not what is `inf` or `nan`.
+                    // Require a digit, so that `inf` and `nan` stay strings.
                     (word, _, _, Ok(broken)) if word.contains(|c: char| c.is_ascii_digit()) => {
                         visitor.visit_f64(broken)
                     }
@@ -119,7 +116,7 @@ impl<'de> Deserializer<'de> for At<'de> {
         visited.map_err(|error| error.within(self))
     }
 
-    /// A word is text where text is wanted, whatever it looks like.
+    /// Treats any unquoted scalar as a string, even one that looks like a number.
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match &self.0.value {
             NodeValue::Plain(word) => {
@@ -166,17 +163,17 @@ impl<'de> Deserializer<'de> for At<'de> {
     }
 }
 
-/// A document as YAML, with a line end.
+/// Renders `document` as YAML with a trailing newline.
 pub fn write(document: &Value) -> String {
     let mut text = String::new();
     put(document, 0, &mut text);
     text
 }
 
-/// Writes `value` behind what stands before it on its line.
+/// Appends `value` to `text`, continuing the current line.
 fn put(value: &Value, depth: usize, text: &mut String) {
     let begin = |text: &mut String, at: usize| {
-        // The first entry of a list's entry stands behind its dash.
+        // The first entry inside a list item goes on the line of the dash.
         if at > 0 || !text.ends_with("- ") {
             if !text.is_empty() && !text.ends_with('\n') {
                 text.push('\n');
@@ -209,7 +206,7 @@ fn put(value: &Value, depth: usize, text: &mut String) {
     }
 }
 
-/// As it is where nobody can take it for anything else, else in quotes as JSON has them.
+/// Renders a scalar, with JSON quoting unless it is unambiguous as plain YAML.
 fn scalar(value: &Value) -> String {
     const WORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
     let is_plain = |text: &str| {

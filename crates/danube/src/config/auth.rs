@@ -1,7 +1,7 @@
-//! Section `auth`: who is let in.
+//! Validates the `auth` section.
 //!
-//! Law: what belongs to another mode is refused. Whoever gives a certificate and forgets the mode would
-//! otherwise run an open broker and not know it.
+//! A key that belongs to another mode is rejected. Otherwise an operator who sets a certificate but
+//! forgets the mode would unknowingly run an open broker.
 
 use super::hidden::Hidden;
 use super::layer::{AuthLayer, JwtLayer, TlsLayer};
@@ -10,48 +10,43 @@ use crate::failure::Failure;
 use danube_core::name::PrincipalName;
 use std::path::PathBuf;
 
-/// Who is let in.
+/// The authentication mode and its settings.
 #[derive(Debug)]
 pub enum Auth {
-    /// Whoever reaches the broker.
+    /// No authentication.
     None {
-        /// Somebody said that he knows what that means.
+        /// The operator has acknowledged that the broker is open, which silences the warning.
         insecure: bool,
     },
-    /// Who has a token, over TLS, with what the broker makes by itself.
+    /// Token authentication over TLS, with a generated certificate and signing secret.
     AutoTls {
-        /// What all brokers of the cluster share, if it is given.
+        /// Secret shared by all brokers of the cluster, if configured.
         cluster_secret: Option<Hidden>,
-        /// More names for its certificate.
+        /// Extra host names for the generated certificate.
         names: Vec<String>,
-        /// Who may do anything.
+        /// Principals that bypass authorization.
         super_admins: Vec<PrincipalName>,
     },
-    /// The same with what is given.
+    /// Token authentication over TLS, with the operator's certificate and signing secret.
     Tls {
-        /// The certificate.
         cert: PathBuf,
-        /// Its key.
         key: PathBuf,
-        /// The certificate of its authority.
+        /// CA certificate file.
         ca: Option<PathBuf>,
-        /// What tokens are signed with.
         secret: TokenSecret,
-        /// Who may do anything.
+        /// Principals that bypass authorization.
         super_admins: Vec<PrincipalName>,
     },
 }
 
-/// What tokens are signed with.
+/// Source of the secret that signs tokens.
 #[derive(Debug)]
 pub enum TokenSecret {
-    /// The text itself.
     Text(Hidden),
-    /// A file that has it.
     File(PathBuf),
 }
 
-/// Keys that mean something in some modes only.
+/// Mode-specific keys, each with the auth modes that accept it.
 const BELONGS: [(&str, &[&str]); 12] = [
     ("auth.insecure", &["none"]),
     ("auth.super_admins", &["auto-tls", "tls"]),
@@ -67,10 +62,7 @@ const BELONGS: [(&str, &[&str]); 12] = [
     ("cluster_secret", &["auto-tls"]),
 ];
 
-/// Checks the section.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage), naming source and key.
+/// Validates the `auth` section. Errors name the key and where it was set.
 pub fn resolve(
     check: &Check<'_>,
     auth: AuthLayer,

@@ -1,9 +1,8 @@
-//! The `DANUBE_*` variables of the configuration.
+//! Reads configuration from `DANUBE_*` environment variables.
 //!
-//! The variable of a key is its name in capitals after `DANUBE_`, and the one of a key in a
-//! section has `__` between the two: `DANUBE_STORAGE__CACHE_BYTES`. Variables of client commands
-//! are left alone, and unknown ones are reported but no error, unless they name a section: then
-//! they can only be a misspelt key.
+//! A variable is the key in upper case, with `__` after a section: `DANUBE_STORAGE__CACHE_BYTES`.
+//! An unknown variable only causes a warning, unless it names a section and so must be a misspelt
+//! key.
 
 use super::CONFIG_FILE_VARIABLE;
 use super::keys::{KEYS, Key, Kind, PREFIX, variable_of};
@@ -13,7 +12,7 @@ use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
-/// Variables of client commands, or the beginnings of their names.
+/// Name prefixes of the variables that client commands use and the broker ignores.
 const CLIENT_PREFIXES: [&str; 9] = [
     "DANUBE_ADMIN_",
     "DANUBE_SERVICE_ADDR",
@@ -26,22 +25,18 @@ const CLIENT_PREFIXES: [&str; 9] = [
     "DANUBE_TOKEN",
 ];
 
-/// What the environment says.
+/// Configuration read from environment variables.
 #[derive(Debug, Default)]
 pub struct Environment {
     /// One source for each variable that sets a key.
     pub sources: Vec<Source>,
     /// The file named by `DANUBE_CONFIG_FILE`.
     pub config_file: Option<PathBuf>,
-    /// Variables that mean nothing to any command, sorted.
+    /// Sorted names of `DANUBE_*` variables that no command recognizes.
     pub unknown: Vec<String>,
 }
 
-/// Sorts the variables that start with `DANUBE_`.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage), naming the variable, for a value that does not
-/// fit its key and for an unknown key of a section.
+/// Parses the `DANUBE_*` variables. Fails on an invalid value or an unknown key in a known section.
 pub fn read(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Environment, Failure> {
@@ -62,7 +57,7 @@ pub fn read(
     Ok(environment)
 }
 
-/// The section a variable names, if there is such a section.
+/// Returns the configuration section that a variable name refers to, if any.
 fn section_of(name: &str) -> Option<&'static str> {
     let (section, _) = name.strip_prefix(PREFIX)?.split_once("__")?;
     let sections = KEYS.iter().filter_map(|key| key.name.split_once('.').map(|(first, _)| first));

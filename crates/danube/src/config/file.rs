@@ -1,7 +1,5 @@
-//! The YAML file of the configuration.
-//!
-//! An unknown key is an error: a misspelt one would otherwise be a setting that silently does
-//! nothing. The parser names the key and its line.
+//! Reads the YAML configuration file. Unknown keys are errors, so that a typo is not silently
+//! ignored.
 
 use super::layer::{Layer, Source};
 use crate::failure::Failure;

@@ -1,32 +1,31 @@
-//! Every key of the configuration: its name, what kind of value it has, and what it is for.
+//! The name, value type and description of every configuration key.
 //!
-//! The variables and the reference page are made from this list; a test holds it against
-//! [`Layer`](super::layer::Layer). Law: a key that is not here does not exist.
+//! Environment variables and the reference page derive from this list. A test checks it against
+//! [`Layer`](super::layer::Layer).
 
-/// What begins the name of each variable.
+/// Prefix of every configuration environment variable.
 pub const PREFIX: &str = "DANUBE_";
 
-/// How the text of a variable becomes a value.
+/// Value type of a key, used to parse its environment variable.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
     Text,
-    /// Text that no error shows.
+    /// Text that is redacted in errors.
     Secret,
     Number,
     Truth,
     List,
 }
 
-/// One key.
 #[derive(Debug)]
 pub struct Key {
-    /// With a dot between section and field.
+    /// Dotted name, such as `storage.cache_bytes`.
     pub name: &'static str,
     pub kind: Kind,
-    /// Its flag, where that has another name.
+    /// The command-line flag, if it is named differently from the key.
     #[cfg_attr(not(test), expect(dead_code, reason = "the page is made by its test"))]
     pub flag: Option<&'static str>,
-    /// A sentence for the reference.
+    /// Description for the configuration reference page.
     #[cfg_attr(not(test), expect(dead_code, reason = "the page is made by its test"))]
     pub help: &'static str,
 }
@@ -39,124 +38,141 @@ const fn auth(name: &'static str, flag: &'static str, kind: Kind, help: &'static
     Key { name, kind, flag: Some(flag), help }
 }
 
-/// All of them, in the order of the file.
+/// All configuration keys, in the order of the reference page.
 pub const KEYS: &[Key] = &[
     key(
         "mode",
         Kind::Text,
-        "How this broker runs: `standalone`, or `cluster`, as one of several; the three keys below mean `cluster`.",
+        "`standalone` or `cluster`. Setting any of the next three keys implies `cluster`.",
     ),
     key(
         "raft_addr",
         Kind::Text,
-        "Where other brokers of the cluster connect, `address:port`; port 7650 of the broker address if it is not said. They find this broker on the host of `advertised_addr`.",
+        "Listen address for other brokers, `address:port`; by default port 7650 of the \
+         broker address. Peers connect to the host of `advertised_addr`.",
     ),
     key(
         "seed_nodes",
         Kind::List,
-        "The brokers that form the cluster together, this one too, each as `host:port` of its `raft_addr`; the same list for all of them. Without it a new broker begins a cluster of its own.",
+        "The initial cluster members, including this broker, each as `host:port` of its \
+         `raft_addr`. Use the same list on all of them. Without it, a new broker starts its \
+         own cluster.",
     ),
     key(
         "join",
         Kind::Truth,
         "Whether a new broker waits until `danube ctl cluster add-node` adds it to a cluster.",
     ),
-    key("data_dir", Kind::Text, "Where everything is kept."),
-    key("wal_dir", Kind::Text, "Where the log is kept, if not in `wal` of the data directory."),
+    key("data_dir", Kind::Text, "Directory for all broker data."),
+    key("wal_dir", Kind::Text, "Directory for the log; by default `wal` in the data directory."),
     key(
         "broker_addr",
         Kind::Text,
-        "Where clients and `danube ctl` connect, `address:port`; port 0 picks a free one.",
+        "Listen address for clients and `danube ctl`, `address:port`; port 0 picks a free port.",
     ),
     key(
         "admin_addr",
         Kind::Text,
-        "Where `danube ctl` connects instead, if administration is to have a port of its own.",
+        "Separate listen address for administration; `danube ctl` then connects here.",
     ),
     key(
         "extra_admin_addr",
         Kind::Text,
-        "A second address that serves what `broker_addr` does, for administration tools that expect port 50051; `off` for none. The host `0.0.0.0` stands for the host of `broker_addr`. It is skipped if it is taken, or if `admin_addr` is set.",
+        "A second address that serves the same APIs as `broker_addr`, for admin tools that \
+         expect port 50051; `off` disables it. The host `0.0.0.0` stands for the host of \
+         `broker_addr`. Skipped if the port is in use or `admin_addr` is set.",
     ),
-    key("http_addr", Kind::Text, "Where `/healthz`, `/readyz`, `/metrics` and the console are."),
+    key("http_addr", Kind::Text, "Listen address for `/healthz`, `/readyz`, `/metrics` and the console."),
     key(
         "advertised_addr",
         Kind::Text,
-        "What clients are told to connect to, `host:port`, if not the broker address.",
+        "Address advertised to clients, `host:port`; by default the broker address.",
     ),
     key(
         "connect_url",
         Kind::Text,
-        "Where clients connect instead, `host:port`: a proxy, or a port that is published. They name the broker in the header `x-danube-broker-url` then; other brokers go on to use `advertised_addr`.",
+        "Address of a proxy or published port that clients connect to, `host:port`. Clients \
+         then name the broker in the `x-danube-broker-url` header; other brokers still use \
+         `advertised_addr`.",
     ),
     key(
         "auto_create_topics",
         Kind::Truth,
-        "Whether the first producer of an unknown topic creates it; templates do so in any case.",
+        "Whether the first producer of an unknown topic creates it. Topics that match a \
+         template are created regardless.",
     ),
     key(
         "default_intent",
         Kind::Text,
-        "What topics are for of which neither their maker nor a template says it: `task_queue`, `event_stream`, `audit_log` or `realtime`. Without it they have no intent, and what nobody listens to is lost.",
+        "Intent of topics for which neither the creator nor a template sets one: \
+         `task_queue`, `event_stream`, `audit_log` or `realtime`. Without it they have no \
+         intent, and messages published with no subscription are lost.",
     ),
     key(
         "bootstrap_namespaces",
         Kind::List,
-        "Namespaces that exist from the first start on, besides `default` and `system`.",
+        "Namespaces created at the first start, besides `default` and `system`.",
     ),
     key(
         "console",
         Kind::Text,
-        "How much the console may do: `on`, `read-only`, `off`; `auto` is `on` where only this machine reaches it, else `read-only`.",
+        "Console access: `on`, `read-only`, `off` or `auto`. `auto` is `on` with \
+         authentication or on a loopback address, otherwise `read-only`.",
     ),
-    key("log_format", Kind::Text, "How log lines on stderr look: `text` or `json`."),
+    key("log_format", Kind::Text, "Format of log lines on stderr: `text` or `json`."),
     key(
         "log_level",
         Kind::Text,
-        "What is logged: a level (`error`, `warn`, `info`, `debug`, `trace`), or directives such as `info,danube_broker=debug`. `RUST_LOG` counts where this is not set.",
+        "A log level (`error`, `warn`, `info`, `debug`, `trace`), or directives such as \
+         `info,danube_broker=debug`. Falls back to `RUST_LOG`.",
     ),
     key(
         "otlp_endpoint",
         Kind::Text,
-        "Where traces go (OTLP over gRPC), such as `http://localhost:4317`; no traces are made without it. `OTEL_EXPORTER_OTLP_ENDPOINT` counts where this is not set.",
+        "Trace collector (OTLP over gRPC), such as `http://localhost:4317`. Falls back to \
+         `OTEL_EXPORTER_OTLP_ENDPOINT`; tracing is off without either.",
     ),
     auth(
         "auth.mode",
         "auth-mode",
         Kind::Text,
-        "Who is let in ([security](../security.md)): `none`: whoever reaches the broker, and may do anything; `auto-tls`: who has a token, over TLS, with all that this takes made at the first start; `tls`: the same with a certificate and a secret that are given.",
+        "Authentication mode ([security](../security.md)). `none`: every client has full \
+         access. `auto-tls`: tokens over TLS, with certificates and secrets generated at the \
+         first start. `tls`: tokens over TLS, with your own certificate and secret.",
     ),
     auth(
         "auth.super_admins",
         "super-admins",
         Kind::List,
-        "Users who may do anything without a role; in `auto-tls` also `bootstrap-admin`.",
+        "Users with full access, regardless of roles. `auto-tls` adds `bootstrap-admin`.",
     ),
     auth(
         "auth.insecure",
         "insecure",
         Kind::Truth,
-        "Says that you know that anybody may do anything, so that no start warns of it.",
+        "Silences the startup warning that the broker runs without authentication.",
     ),
     key(
         "auth.max_connections",
         Kind::Number,
-        "Connections that one principal may have to a broker; 0 is no limit, here and below.",
+        "Maximum connections per principal and broker; 0 is unlimited.",
     ),
     key(
         "auth.max_publish_rate",
         Kind::Number,
-        "Messages that one principal may publish at a broker, per second, over all topics and connections.",
+        "Maximum messages per second that one principal may publish to a broker, over all \
+         topics and connections; 0 is unlimited.",
     ),
     key(
         "auth.names",
         Kind::List,
-        "In `auto-tls`, more host names for the certificate, such as one that stands for all brokers.",
+        "In `auto-tls`, extra host names for the certificate, such as a name shared by all \
+         brokers.",
     ),
     key(
         "auth.open_metrics",
         Kind::Truth,
-        "Whether `/metrics` is answered without a token and without TLS, where these are asked for.",
+        "Whether `/metrics` is served without a token or TLS when authentication is on.",
     ),
     auth(
         "auth.tls.cert_file",
@@ -164,55 +180,63 @@ pub const KEYS: &[Key] = &[
         Kind::Text,
         "The broker's certificate (PEM), in mode `tls`.",
     ),
-    auth("auth.tls.key_file", "tls-key", Kind::Text, "The key of that certificate (PEM)."),
+    auth("auth.tls.key_file", "tls-key", Kind::Text, "Private key of the broker's certificate (PEM)."),
     auth(
         "auth.tls.ca_file",
         "ca-cert",
         Kind::Text,
-        "The certificate of the authority that it comes from (PEM); the broker holds the two against each other, and names the file to clients that need it.",
+        "CA certificate (PEM). The broker verifies its own certificate against it, and names \
+         the file to clients that need it.",
     ),
     auth(
         "auth.jwt.secret_key",
         "jwt-secret",
         Kind::Secret,
-        "What tokens are signed with in mode `tls`, at least 32 bytes. A flag can be read by every user of the machine; use a file.",
+        "Token signing secret in mode `tls`, at least 32 bytes. Every user of the machine \
+         can read flags, so prefer a file.",
     ),
-    auth("auth.jwt.secret_file", "jwt-secret-file", Kind::Text, "The file that has it instead."),
+    auth("auth.jwt.secret_file", "jwt-secret-file", Kind::Text, "File that contains the token signing secret."),
     key(
         "cluster_secret",
         Kind::Secret,
-        "What all brokers of a cluster share in mode `auto-tls`, at least 32 characters: their authority and the secret of tokens follow from it. A broker alone makes one.",
+        "Secret shared by all brokers of a cluster in mode `auto-tls`, at least 32 \
+         characters. The CA and the token signing secret are derived from it. A standalone \
+         broker generates one.",
     ),
     key(
         "dispatch.max_unacked_messages",
         Kind::Number,
-        "Deliveries of one subscription that may be unacknowledged at a time, 1 to 10,000. With the default, a subscription of a native client has 2,048.",
+        "Maximum unacknowledged deliveries per subscription, 1 to 10,000. With the default, \
+         a native client's subscription gets 2,048.",
     ),
     key(
         "storage.flush_interval_ms",
         Kind::Number,
-        "Longest time that writes which are not alone wait for more to come with them, in milliseconds, at most 10,000.",
+        "Maximum time that concurrent writes wait to be batched, in milliseconds, at most \
+         10,000.",
     ),
-    key("storage.flush_max_batch_bytes", Kind::Number, "Most bytes written at once."),
+    key("storage.flush_max_batch_bytes", Kind::Number, "Maximum size of one write batch, in bytes."),
     key(
         "storage.sync_interval_ms",
         Kind::Number,
-        "Longest time that what was acknowledged without a sync stays without one, in milliseconds; 0 leaves it to the operating system.",
+        "Maximum time that data acknowledged without fsync stays unsynced, in milliseconds; \
+         0 leaves it to the operating system.",
     ),
     key(
         "storage.journal_file_bytes",
         Kind::Number,
-        "Size at which a journal file is closed and the next one begun, in bytes.",
+        "Size at which the journal rolls over to a new file, in bytes.",
     ),
     key(
         "storage.local_bytes_max",
         Kind::Number,
-        "Bytes of older messages that stay on this disk where shared storage has them too; the others are read from there. 0: all stay.",
+        "Bytes of older messages kept on local disk once they are in the object store; the \
+         rest are offloaded. 0 keeps all.",
     ),
     key(
         "storage.history_cache_bytes",
         Kind::Number,
-        "Bytes of those others that are kept on this disk once somebody has read them. 0: none.",
+        "Size of the local disk cache for offloaded messages, in bytes; 0 disables it.",
     ),
     key(
         "storage.cache_bytes",
@@ -222,33 +246,34 @@ pub const KEYS: &[Key] = &[
     key(
         "policies.max_message_size",
         Kind::Number,
-        "Largest message, in bytes; what official clients can receive (4 MiB less 64 KiB) caps it.",
+        "Maximum message size in bytes, capped at what the upstream clients can receive (4 \
+         MiB less 64 KiB).",
     ),
     key(
         "policies.max_producers_per_topic",
         Kind::Number,
-        "Producers of one topic partition; 0 is no limit, here and below.",
+        "Maximum producers per topic partition; 0 is unlimited, here and below.",
     ),
     key(
         "policies.max_subscriptions_per_topic",
         Kind::Number,
-        "Subscriptions of one topic partition.",
+        "Maximum subscriptions per topic partition.",
     ),
     key(
         "policies.max_consumers_per_topic",
         Kind::Number,
-        "Consumers of one topic partition, over all its subscriptions.",
+        "Maximum consumers per topic partition, over all its subscriptions.",
     ),
-    key("policies.max_consumers_per_subscription", Kind::Number, "Consumers of one subscription."),
+    key("policies.max_consumers_per_subscription", Kind::Number, "Maximum consumers per subscription."),
     key(
         "policies.max_publish_rate",
         Kind::Number,
-        "Messages that one topic partition takes, per second.",
+        "Maximum messages per second published to one topic partition.",
     ),
     key(
         "policies.max_subscription_dispatch_rate",
         Kind::Number,
-        "Messages that one subscription hands out, per second.",
+        "Maximum messages per second delivered by one subscription.",
     ),
     key(
         "metrics.topics_max",
@@ -262,7 +287,7 @@ pub const KEYS: &[Key] = &[
     ),
 ];
 
-/// The variable that sets `key`.
+/// Returns the name of the environment variable that sets `key`.
 pub fn variable_of(key: &str) -> String {
     format!("{PREFIX}{}", key.replace('.', "__").to_uppercase())
 }

@@ -1,11 +1,10 @@
-//! Flags that the official documentation shows, and that this version
-//! cannot follow. Each is refused with a sentence instead of as a typo: whoever pastes such a command
-//! learns that nothing is wrong with it, and that it would not get what it asks for.
+//! Flags of the upstream Danube project that this version does not support. Each is rejected with
+//! an explanation instead of as a typo.
 
 use crate::failure::Failure;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-/// What each of them is for, and the values that ask for nothing but what is so anyway.
+/// Each unsupported flag, the reason it is rejected, and the values that are accepted as no-ops.
 const FLAGS: &[(&str, &str, &[&str])] = &[
     (
         "node-role",
@@ -19,17 +18,14 @@ const FLAGS: &[(&str, &str, &[&str])] = &[
 ];
 const EDGE: &str = "is for edge nodes, which this version cannot be";
 
-/// Those that were given.
+/// The unsupported flags found on the command line, as indexes into [`FLAGS`].
 #[derive(Debug, Clone, Default)]
 pub struct Flags {
     given: Vec<usize>,
 }
 
 impl Flags {
-    /// Whether none was given.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) for the first that was.
+    /// Returns a usage error for the first unsupported flag that was given.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(first) = self.given.first() else { return Ok(()) };
         let (flag, why, _) = FLAGS[*first];

@@ -32,131 +32,125 @@ use layer::{Layer, Source};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// What names the file besides `--config-file`.
+/// Environment variable equivalent to `--config-file`.
 const CONFIG_FILE_VARIABLE: &str = "DANUBE_CONFIG_FILE";
 
 /// The flags of `danube start`. Each is also a key of the file and a `DANUBE_*` variable.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Flags {
-    /// How this broker runs: standalone, or cluster: as one of several [default: standalone]
+    /// Deployment mode: standalone or cluster [default: standalone]
     #[arg(long, value_name = "MODE")]
     pub mode: Option<String>,
-    /// Where other brokers of the cluster connect [default: port 7650 of the broker address]
+    /// Listen address for other brokers [default: port 7650 of the broker address]
     #[arg(long, value_name = "ADDR:PORT")]
     pub raft_addr: Option<String>,
-    /// The brokers that form the cluster together, with this one: host:port of each for the others
+    /// Raft addresses (host:port) of the initial cluster members, including this broker
     #[arg(long, value_name = "ADDRS", value_delimiter = ',')]
     pub seed_nodes: Option<Vec<String>>,
     /// Wait until this broker is added to a cluster: danube ctl cluster add-node
     #[arg(long, conflicts_with = "seed_nodes")]
     pub join: bool,
-    /// Where everything is kept [default: ./danube-data]
+    /// Directory for all broker data [default: ./danube-data]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where the log is kept, if not in the data directory
+    /// Directory for the log, if not in the data directory
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
-    /// Where clients and `danube ctl` connect; port 0 picks a free one [default: 127.0.0.1:6650]
+    /// Listen address for clients and `danube ctl`; port 0 picks a free one [default:
+    /// 127.0.0.1:6650]
     #[arg(long, value_name = "ADDR:PORT")]
     pub broker_addr: Option<String>,
-    /// Where `danube ctl` connects instead, for administration with a port of its own
+    /// Separate listen address for administration (`danube ctl`)
     #[arg(long, value_name = "ADDR:PORT")]
     pub admin_addr: Option<String>,
     /// Without --admin-addr, a second address for `danube ctl` if it is free, or off [default:
     /// 127.0.0.1:50051]
     #[arg(long, value_name = "ADDR:PORT")]
     pub extra_admin_addr: Option<String>,
-    /// Where the console, /healthz, /readyz and /metrics are [default: 127.0.0.1:8080]
+    /// Listen address for the console, /healthz, /readyz and /metrics [default: 127.0.0.1:8080]
     #[arg(long, alias = "prom-exporter", value_name = "ADDR:PORT")]
     pub http_addr: Option<String>,
-    /// What clients are told to connect to, if not the broker address
+    /// Address advertised to clients, if not the broker address
     #[arg(long, value_name = "HOST:PORT")]
     pub advertised_addr: Option<String>,
-    /// Where clients connect instead, such as a proxy; other brokers do not
+    /// Address that clients, but not other brokers, connect to, such as a proxy
     #[arg(long, value_name = "HOST:PORT")]
     pub connect_url: Option<String>,
-    /// What the console may do: on, read-only, off, or auto: on where only this machine reaches
-    /// it, else read-only [default: auto]
+    /// Console access: on, read-only, off, or auto (on with authentication or on loopback, else
+    /// read-only) [default: auto]
     #[arg(long, value_name = "HOW")]
     pub console: Option<String>,
-    /// A YAML file with any of these and more keys
+    /// YAML configuration file
     #[arg(long, value_name = "FILE")]
     pub config_file: Option<PathBuf>,
-    /// The same, which wins over flags, for a bad day: its seed_nodes are all that is left of the cluster
+    /// Disaster recovery configuration file; it overrides flags, and its seed_nodes list the
+    /// surviving brokers
     #[arg(long, value_name = "FILE")]
     pub recovery_config: Option<PathBuf>,
-    /// How log lines on stderr look: text or json [default: text]
+    /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
-    /// What is logged: a level, or directives such as info,danube_broker=debug [default: info]
+    /// Log level, or directives such as info,danube_broker=debug [default: info]
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// Where traces go (OTLP over gRPC), such as http://localhost:4317; off without it
+    /// Export traces to this collector (OTLP over gRPC), such as http://localhost:4317
     #[arg(long, value_name = "URL")]
     pub otlp_endpoint: Option<String>,
-    /// Who is let in: none (anybody), auto-tls (who has a token; all it takes is made), or tls
+    /// Authentication: none, auto-tls (tokens, with generated certificates and secrets), or tls
     /// [default: none]
     #[arg(long, value_name = "MODE")]
     pub auth_mode: Option<String>,
     /// In mode tls, the broker's certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
-    /// In mode tls, the key of that certificate (PEM)
+    /// In mode tls, the broker's private key (PEM)
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
-    /// In mode tls, the certificate of the authority that it comes from (PEM)
+    /// In mode tls, the CA certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub ca_cert: Option<PathBuf>,
-    /// In mode tls, what tokens are signed with; other users of this machine can read flags
+    /// In mode tls, the token signing secret; other users of this machine can read flags
     #[arg(long, value_name = "SECRET")]
     pub jwt_secret: Option<Hidden>,
-    /// In mode tls, the file with what tokens are signed with
+    /// In mode tls, the file with the token signing secret
     #[arg(long, value_name = "FILE")]
     pub jwt_secret_file: Option<PathBuf>,
-    /// Users who may do anything without a role
+    /// Users with full access, regardless of roles
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub super_admins: Option<Vec<String>>,
-    /// Say that you know that anybody who reaches the broker may do anything
+    /// Silence the warning about running without authentication
     #[arg(long)]
     pub insecure: bool,
     #[command(flatten)]
     later: later::Flags,
 }
 
-/// How log lines look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// A configuration that was checked.
+/// The validated configuration of `danube start`.
 #[derive(Debug)]
 pub struct Settings {
-    /// What the broker is started with.
     pub broker: BrokerOptions,
-    /// Who is let in; it becomes a part of the broker's options once files are read.
+    /// Authentication settings, applied to the broker's options once their files are loaded.
     pub auth: Auth,
-    /// How much the console may do.
     pub console: Access,
-    /// How log lines look.
     pub log_format: LogFormat,
-    /// What is logged, if anybody said so.
+    /// Log level or filter directives, if configured.
     pub log_level: Option<String>,
-    /// Where traces go, if anywhere.
+    /// OTLP trace collector URL, if configured.
     pub otlp_endpoint: Option<String>,
-    /// Variables that start with `DANUBE_` and mean nothing to any command. Worth a warning, not
-    /// an error: Kubernetes sets such for a service of that name.
+    /// Unrecognized `DANUBE_*` variables. They only cause a warning, because Kubernetes sets such
+    /// variables for a service named `danube`.
     pub unknown_variables: Vec<String>,
 }
 
 impl Settings {
-    /// Reads all layers and checks the result.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage), naming source, key and value.
+    /// Merges and validates all configuration layers. Errors name the source, key and value.
     pub fn load(
         flags: &Flags,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
@@ -184,7 +178,7 @@ impl Settings {
 }
 
 impl Flags {
-    /// One source for each flag that was given, so that an error can name it.
+    /// Returns one source per given flag, so that an error can name the flag.
     fn sources(&self) -> impl Iterator<Item = Source> {
         let text = |flag: &'static str, value: &Option<String>, set: fn(&mut Layer, String)| {
             value.clone().map(|value| Source::single(flag, |layer| set(layer, value)))

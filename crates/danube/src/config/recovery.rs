@@ -1,6 +1,5 @@
-//! The recovery file: a configuration file that wins over flags, and two keys that only it has.
-//!
-//! What this leaves to others: what its seed nodes mean for a cluster that has lost its majority (`danube-meta`).
+//! The recovery file: a configuration file that overrides flags and also accepts `super_admins` and
+//! `load_manager`.
 
 use super::layer::{Layer, Source};
 use crate::failure::Failure;
@@ -11,10 +10,7 @@ use danube_catalog::manifest::{self, Manifest};
 use serde_json::{Map, Value, json};
 use std::path::Path;
 
-/// Reads the file: its keys of the configuration, and what it says beside them.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage), naming the file and the key.
+/// Reads the recovery file into a configuration layer and the recovery-only settings.
 pub fn read(path: &Path) -> Result<(Source, Recovery), Failure> {
     let name = format!("recovery file `{}`", path.display());
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string());

@@ -1,6 +1,4 @@
-//! The page `docs/reference/configuration.md`, made from the keys, the flags and the defaults.
-//!
-//! Law: nothing on it is written by hand, so that it cannot be out of date.
+//! Generates `docs/reference/configuration.md` from the keys, flags and defaults.
 
 use super::Flags;
 use super::keys::{KEYS, Key, variable_of};
@@ -23,7 +21,7 @@ an example.
 |---|---|---|---|---|
 ";
 
-/// The page.
+/// Renders the configuration reference as Markdown.
 pub fn page() -> String {
     let defaults: Value = Figment::new()
         .merge(Source::defaults(&BrokerOptions::default()))
@@ -67,7 +65,7 @@ mod tests {
         expect_file!["../../../../docs/reference/configuration.md"].assert_eq(&page());
     }
 
-    /// The names of all keys of a document, with dots between section and field.
+    /// Returns the dotted names of all keys in `document`.
     fn keys_of(document: &Value) -> Vec<String> {
         let mut keys = Vec::new();
         for (key, value) in document.as_object().expect("a layer is a mapping") {

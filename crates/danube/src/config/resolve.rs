@@ -1,4 +1,4 @@
-//! The merged configuration, checked once and turned into what the broker is started with.
+//! Validates the merged configuration and converts it to broker options.
 
 use super::auth::Auth;
 use super::layer::Layer;
@@ -15,19 +15,19 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
-/// Largest window of a consumer.
+/// Upper limit of `dispatch.max_unacked_messages`.
 const MAX_UNACKED_MESSAGES_MAX: u32 = 10_000;
 
-/// Longest that a write may be made to wait for others, in milliseconds.
+/// Upper limit of `storage.flush_interval_ms`.
 const FLUSH_INTERVAL_MS_MAX: u64 = 10_000;
 
-/// Where brokers of a cluster find each other, unless somebody says otherwise.
+/// Default port for traffic between brokers.
 const RAFT_PORT: u16 = 7650;
 
-/// Most topics or subscriptions with series of their own.
+/// Upper limit of `metrics.topics_max` and `metrics.subscriptions_max`.
 const SERIES_MAX: u32 = 10_000;
 
-/// What a level, or directives, can be.
+/// Help text shown for an invalid log level.
 pub const LEVELS: &str = "use `error`, `warn`, `info`, `debug` or `trace`, or directives such as \
                           `info,danube_broker=debug`";
 
@@ -43,10 +43,7 @@ pub fn unknown_level(directives: &str) -> Option<&str> {
     alone.into_iter().find(|part| part.parse::<LevelFilter>().is_err() && !is_module(part))
 }
 
-/// Checks every value.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage), naming source, key and value.
+/// Validates the merged configuration. Errors name the source, key and value.
 pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let layer: Layer = figment.extract().expect("every source is a layer");
     let check = Check { figment };
@@ -68,7 +65,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         let ip = if extra.ip().is_unspecified() { broker_addr.ip() } else { extra.ip() };
         SocketAddr::new(ip, extra.port())
     });
-    // The same address again is the port that both have anyway.
+    // An admin address equal to the broker address needs no separate listener.
     let admin_addr = admin_addr.filter(|admin| *admin != broker_addr || admin.port() == 0);
     check.apart(("http_addr", http_addr), ("broker_addr", broker_addr))?;
     if let Some(admin_addr) = admin_addr {
@@ -157,23 +154,23 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     })
 }
 
-/// A key that the defaults set.
+/// Unwraps the value of a key that has a default.
 fn given<T>(value: Option<T>) -> T {
     value.expect("the defaults set every key that is read like this")
 }
 
-/// The merged configuration, for errors that say where a value came from.
+/// Validates configuration values and builds errors that name each value's source.
 pub struct Check<'a> {
     figment: &'a Figment,
 }
 
 impl Check<'_> {
-    /// ``--broker-addr: broker_addr `x` is not …``.
+    /// Builds a usage error such as ``--broker-addr: broker_addr `x` is not …``.
     pub fn refuse(&self, key: &str, value: impl std::fmt::Display, why: &str) -> Failure {
         Failure::usage(format!("{}: {key} `{value}` {why}", self.source(key)))
     }
 
-    /// Where the value of `key` came from.
+    /// Returns the name of the file, variable or flag that set `key`.
     pub fn source(&self, key: &str) -> &str {
         self.figment.find_metadata(key).map_or("default", |source| &source.name)
     }
@@ -183,7 +180,7 @@ impl Check<'_> {
         self.figment.find_value(key).is_ok()
     }
 
-    /// How it is one of several brokers, if it is.
+    /// Returns the cluster options, or `None` for a standalone broker.
     fn cluster(
         &self,
         mode: Option<&str>,
@@ -269,7 +266,7 @@ impl Check<'_> {
     fn console(&self, word: &str, http: SocketAddr, auth: &Auth) -> Result<Access, Failure> {
         match word {
             "auto" if matches!(auth, Auth::None { .. }) => Ok(Access::of_address(http)),
-            // Everybody does there what his token allows.
+            // With authentication, each user's token limits what the console can do.
             "auto" => Ok(Access::On),
             word => Access::parse(word).ok_or_else(|| {
                 self.refuse("console", word.escape_debug(), "is no way to serve the console")
@@ -303,7 +300,7 @@ impl Check<'_> {
             .help("HTTP needs a port of its own"))
     }
 
-    /// `host:port`; a scheme and a final slash are accepted and dropped.
+    /// Validates `advertised_addr` as `host:port`, dropping a scheme and a trailing slash.
     fn advertised(&self, text: &str) -> Result<String, Failure> {
         self.host_and_port("advertised_addr", text, "broker-1.example.org:6650")
     }
