@@ -1,7 +1,5 @@
-//! `danube bench consume`: how fast a filled subscription is received and acknowledged.
-//!
-//! The subscription is made first, then filled without a consumer; the clock runs from the
-//! opening of the stream to the last acknowledgement.
+//! `danube bench consume`: measures how fast a pre-filled subscription is drained, from opening the
+//! stream to the last ack.
 
 use super::drive::drive;
 use super::inlet::Prepared;
@@ -30,19 +28,13 @@ pub struct Arguments {
     count: u64,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, load, count } = arguments;
     measure(&subject, &load, count).await?.print(load.output)
 }
 
-/// Fills and measures.
-///
-/// # Errors
-/// As [`run`].
+/// Publishes `count` messages to a subscription, then measures consuming them.
 pub async fn measure(subject: &Subject, load: &Load, count: u64) -> Result<Report, Failure> {
     if !subject.is_reliable() {
         return Err(Failure::usage("a non-reliable topic keeps nothing to consume later")

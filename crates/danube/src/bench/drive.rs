@@ -1,7 +1,7 @@
-//! Publishing at full speed: a fixed number of messages in flight on each connection.
+//! Publishes at full speed with a fixed number of messages in flight per connection.
 //!
-//! One task per connection drives all its messages, so that the client costs little on a machine
-//! it shares with the broker. Broker and echo server are driven by the very same code.
+//! One task per connection keeps the client's CPU cost low. The same code drives the broker and the
+//! echo server.
 
 use super::load::{Load, Pace};
 use super::outlet::Outlet;
@@ -13,22 +13,20 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-/// When no call at all is answered for this long, the run has failed.
+/// A run fails if no request gets a response for this long.
 pub const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// What a run gave.
+/// Latencies and duration of one publishing run.
 #[derive(Debug)]
 pub struct Measured {
-    /// From call to answer.
+    /// Time from each request to its response.
     pub latencies: Latencies,
-    /// From the first call to the last answer.
+    /// Time from the first request to the last response.
     pub elapsed: Duration,
 }
 
-/// Runs all outlets until the pace ends and the last answer is in.
-///
-/// # Errors
-/// The first refused message.
+/// Publishes on all connections until `pace` ends and every response has arrived. Fails on the
+/// first rejected message.
 pub async fn drive(
     outlets: &[Arc<Outlet>],
     load: &Load,
@@ -39,10 +37,7 @@ pub async fn drive(
     drive_from(outlets, load, |_| Source::new(Arc::clone(&pace), load.payload()), progress).await
 }
 
-/// As [`drive`], each outlet from a source of its own.
-///
-/// # Errors
-/// The first refused message.
+/// Publishes like [`drive`], with a separate message source per connection.
 pub async fn drive_from(
     outlets: &[Arc<Outlet>],
     load: &Load,
@@ -67,7 +62,7 @@ pub async fn drive_from(
     Ok(Measured { latencies, elapsed: started.elapsed() })
 }
 
-/// Nothing was answered for [`STALL_MAX`].
+/// Returns the error for a run with no response for [`STALL_MAX`].
 pub fn stalled() -> Status {
     Status::deadline_exceeded(format!("no answer to any call for {STALL_MAX:?}"))
 }

@@ -1,10 +1,9 @@
-//! `danube bench e2e`: from the call that publishes to the arrival at a consumer.
+//! `danube bench e2e`: measures latency from publish to arrival at a consumer.
 //!
-//! With a rate, messages are due at their times and their age counts from then, whatever became of
-//! those before. Without one, on a reliable topic, a message is in flight until it arrived, so that
-//! the time is that of the path and not of a growing backlog. On a non-reliable one it is in flight
-//! until the broker answered, because what is dropped never arrives; the report says how many did
-//! not.
+//! With `--rate`, latency counts from each message's scheduled time. Without it, a message on a
+//! reliable topic stays in flight until it arrives, so no backlog builds up. On a non-reliable
+//! topic it stays in flight only until the broker responds, and dropped messages are reported as
+//! lost.
 
 use super::drive::drive_from;
 use super::inlet::{Inlet, Prepared};
@@ -19,10 +18,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-/// How long a non-reliable topic may be silent before what is missing counts as dropped.
+/// Idle time on a non-reliable topic after which missing messages count as dropped.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// Publish and receive at the same time, and measure from one end to the other
+/// Publish and consume at the same time, and measure end-to-end latency
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -31,24 +30,18 @@ pub struct Arguments {
     extent: Extent,
     #[command(flatten)]
     load: Load,
-    /// Publish this many messages a second, over all connections together, ready or not
+    /// Publish at this fixed total rate in messages per second, regardless of responses
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, extent, load, rate } = arguments;
     measure(&subject, extent, &load, rate).await?.print(load.output)
 }
 
-/// Measures, after a warm-up.
-///
-/// # Errors
-/// As [`run`].
+/// Warms up, then measures end-to-end latency.
 pub async fn measure(
     subject: &Subject,
     extent: Extent,
@@ -93,7 +86,7 @@ pub async fn measure(
     })
 }
 
-/// The publishing end of a run.
+/// The publishers and settings of an end-to-end run.
 struct Course {
     load: Load,
     reliable: bool,
@@ -109,8 +102,8 @@ struct Outcome {
 }
 
 impl Course {
-    /// Runs on a thread of the runtime, as a service's consumer does: waking the program's first
-    /// thread for each message would be measured too.
+    /// Runs on a runtime worker thread, like a real consumer. On the main thread, each message's
+    /// wake-up would add to the latency.
     async fn start(
         self: &Arc<Course>,
         mut inlet: Inlet,
@@ -171,7 +164,7 @@ impl Course {
         Ok(Outcome { sent, seen, latencies, elapsed: last_arrival.duration_since(epoch) })
     }
 
-    /// Publishes in the background; the answer is how many messages.
+    /// Spawns the publishers; the task returns the number of messages sent.
     fn send(
         &self,
         epoch: Instant,

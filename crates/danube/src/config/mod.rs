@@ -6,8 +6,8 @@
 //!                     figment merges ─▶ resolve.rs checks once ─▶ Settings      (keys.rs lists them all)
 //! ```
 //!
-//! Law: every error names where the value came from (file and line, variable or flag) and the
-//! key; after [`Settings::load`] nothing can be wrong with the form of a value.
+//! Every error names the key and the file, variable or flag that set it. All values are
+//! well formed after [`Settings::load`].
 
 mod auth;
 mod environment;

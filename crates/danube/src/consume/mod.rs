@@ -1,8 +1,8 @@
-//! `danube consume`, which `danube ctl consume` is too: receives the messages of a topic, prints and
-//! acknowledges them; or reads them where they lie, for nobody.
+//! `danube consume` and `danube ctl consume`: print a topic's messages, with or without a
+//! subscription.
 //!
-//! Law: a message is printed and flushed before it is acknowledged, so one that a reader never
-//! saw comes again.
+//! Invariant: a message is printed and flushed before it is acknowledged, so an unprinted message
+//! is redelivered.
 
 mod print;
 mod reader;
@@ -20,9 +20,9 @@ use danube_core::{Position, SubscriptionName, TopicName, TopicPattern};
 use source::{Received, Source};
 use std::time::Duration;
 
-/// The subscription when nobody says.
+/// Subscription name used without `--subscription`.
 const SUBSCRIPTION_DEFAULT: &str = "danube_sub";
-/// Why messages failed when nobody says.
+/// Failure reason used when `--nack` has no value.
 const REASON_DEFAULT: &str = "danube consume --nack";
 
 /// Receive messages of a topic and print them
@@ -30,11 +30,11 @@ const REASON_DEFAULT: &str = "danube consume --nack";
 pub struct Arguments {
     #[command(flatten)]
     pub broker: Broker,
-    /// The topic with all its partitions, or all topics that a pattern such as '/tenants/*/jobs' or
-    /// '/agents/**' names, now and later
+    /// The topic, or a pattern such as '/tenants/*/jobs' or '/agents/**' that also matches topics
+    /// created later
     #[arg(short, long, value_name = "TOPIC", default_value = "/default/test_topic")]
     topic: String,
-    /// The consumer's name; the same name again takes over
+    /// The consumer's name; replaces a connected consumer of the same name
     #[arg(
         short = 'n',
         long,
@@ -43,15 +43,15 @@ pub struct Arguments {
         default_value = "danube_consumer"
     )]
     consumer: String,
-    /// The subscription, made if it does not exist; -s is the address here [default: danube_sub, or none
-    /// with --from]
+    /// The subscription, created if missing (-s is the broker address) [default: danube_sub, or
+    /// none with --from]
     #[arg(short = 'm', long, value_name = "NAME")]
     subscription: Option<String>,
-    /// Where to begin: earliest, latest, offset:N or time:RFC3339. Without --subscription, messages are read
-    /// from there on and nothing is left behind; with it, a subscription that is made begins there
+    /// Start position: earliest, latest, offset:N or time:RFC3339. Without --subscription, reads
+    /// from there without creating one; with it, sets where a new subscription starts
     #[arg(long, value_name = "POSITION")]
     from: Option<Position>,
-    /// Who of the subscription's consumers receives a message
+    /// How messages are distributed among the subscription's consumers
     #[arg(
         long,
         visible_alias = "sub-type",
@@ -63,13 +63,13 @@ pub struct Arguments {
     /// key-shared: receive only keys that match; may be given several times
     #[arg(long, value_name = "PATTERN")]
     key_filter: Vec<String>,
-    /// Have at most this many messages of each topic out at a time, over all consumers of the subscription
+    /// Maximum unacknowledged messages per topic, over all consumers of the subscription
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     in_flight_max: Option<u32>,
-    /// Stop after this many messages; 0: go on
+    /// Stop after this many messages; 0 is unlimited
     #[arg(short = 'l', long, visible_alias = "limit", value_name = "N", default_value_t = 0)]
     count: u64,
-    /// Stop when no message came for this long
+    /// Stop after this many seconds without a message
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     timeout: Option<u64>,
     /// How to print messages
@@ -78,32 +78,29 @@ pub struct Arguments {
     /// Do not acknowledge: all messages stay with the subscription
     #[arg(long)]
     no_ack: bool,
-    /// Give each message back as failed, for this reason: it comes again as the subscription's failure
-    /// policy says
+    /// Nack each message with this reason; it is redelivered according to the subscription's
+    /// failure policy
     #[arg(long, value_name = "REASON", num_args = 0..=1, default_missing_value = REASON_DEFAULT, conflicts_with = "no_ack")]
     nack: Option<String>,
-    /// Print payloads as they are, also those that an Avro or Protobuf schema decodes
+    /// Print raw payloads instead of decoding Avro and Protobuf
     #[arg(long)]
     no_decode: bool,
     #[command(flatten)]
     avro: AvroArguments,
-    /// The protocol to speak
+    /// Client protocol
     #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
     wire: Wire,
 }
 
 impl Arguments {
-    /// How many messages are still wanted after so many.
+    /// Returns how many more messages `--count` allows after `received`.
     fn wanted(&self, received: u64) -> u64 {
         if self.count == 0 { u64::MAX } else { self.count.saturating_sub(received) }
     }
 }
 
-/// Receives until told to stop.
-///
-/// # Errors
-/// Why nothing can be received, or [`Exit::Partial`](crate::failure::Exit::Partial) and
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when fewer than `--count` came in time.
+/// Receives until `--count`, `--timeout` or a signal ends the run. Fails if the timeout expires
+/// before `--count` messages arrive.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let broker = arguments.broker.target()?;
     let topic = match arguments.topic.contains('*') {
@@ -120,7 +117,8 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
             let subscription = subscription.as_deref().unwrap_or(SUBSCRIPTION_DEFAULT);
             let subscription = SubscriptionName::parse(subscription)?;
             let source = Source::subscribe(&arguments, &broker, &topic, &subscription).await?;
-            // From here on nothing is missed; README's tour waits for this line before it produces.
+            // Later messages cannot be missed. The README's tour waits for this line before it
+            // produces.
             tell!("subscribed to {topic} as `{subscription}`, waiting for messages");
             source
         }
@@ -130,14 +128,14 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         false => Some(Decoder::new(&broker, &arguments.avro)?),
     };
     let received = receive(&mut source, decoder, &arguments).await;
-    // Whatever ended it, what was printed is acknowledged, and the rest goes back.
+    // Also after an error: wait for pending acks and release the unprinted messages.
     source.close().await;
     let received = received?;
     tell!("received {} of {topic}", plural(received, "message"));
     Ok(())
 }
 
-/// Why receiving is over.
+/// Outcome of waiting for the next message.
 enum Next {
     Message(Box<Received>),
     Silence,
@@ -191,7 +189,7 @@ async fn next(
         }
     };
     tokio::select! {
-        // A message that is there already counts, also when the time is just over.
+        // Prefer an available message over a timeout that has just expired.
         biased;
         _ = signals.next() => Ok(Next::Interrupted),
         message = source.next() => message.map(|message| Next::Message(Box::new(message))),

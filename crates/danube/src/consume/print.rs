@@ -1,6 +1,4 @@
-//! A message as one line: for people, or as JSON.
-//!
-//! Law: a message is exactly one line, whatever its payload, and the JSON line loses nothing.
+//! Formats a message as exactly one line of text or JSON. The JSON form is lossless.
 
 use crate::schema::Decoded;
 use danube_ops::view::{self, base64, one_line};
@@ -10,7 +8,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// What is printed of a message, whichever wire it came over.
+/// The printable fields of a message, independent of the client protocol.
 #[derive(Debug, Default)]
 pub struct Printed {
     topic: String,
@@ -19,7 +17,7 @@ pub struct Printed {
     attributes: BTreeMap<String, String>,
     publish_time: u64,
     producer: String,
-    /// Its schema: id, and version where the producer gave one.
+    /// Schema id, and the schema version if the producer set one.
     pub(super) schema: Option<(u64, Option<u32>)>,
     pub(super) payload: bytes::Bytes,
 }
@@ -70,8 +68,8 @@ impl From<&PeekedMessage> for Printed {
     }
 }
 
-/// `offset=3 topic=/default/t key=k attributes=a:1,b:2 payload=hello`.
-/// A payload that its schema decodes is JSON.
+/// Formats a message as `offset=3 topic=/default/t key=k attributes=a:1,b:2 payload=hello`. A
+/// decoded payload is shown as JSON.
 pub fn text(message: &Printed, decoded: Option<&Decoded>) -> String {
     let mut line = format!("offset={} topic={}", message.offset, message.topic);
     if let Some(key) = &message.key {
@@ -92,10 +90,9 @@ pub fn text(message: &Printed, decoded: Option<&Decoded>) -> String {
     }
 }
 
-/// The keys `topic`, `offset`, `routing_key`, `attributes`, `publish_time`, `producer_name`, `payload` and
-/// `encoding`, which is `text` or `base64`, or the type of the schema that decoded it: then `payload`
-/// is no text but what it says. With a schema, `schema_id` and `schema_version` as well. `key` and `producer`
-/// are the earlier names of `routing_key` and `producer_name`.
+/// Formats a message as a JSON object. `encoding` is `text`, `base64`, or the schema type if
+/// `payload` holds the decoded value. `key` and `producer` are legacy aliases of `routing_key` and
+/// `producer_name`.
 pub fn json(message: &Printed, decoded: Option<&Decoded>) -> Value {
     let (payload, encoding) = match decoded {
         Some(decoded) => (decoded.value.clone(), decoded.kind.as_str()),

@@ -1,9 +1,7 @@
-//! Messages where they lie, from a place on, and those that come after them.
+//! Follows a topic from a position by polling, without a subscription, so it leaves no state on the
+//! broker.
 //!
-//! Brokers are asked for a few at a time, and again after a pause when there are no more. So no
-//! subscription is made, nothing is kept for this reader, and nothing is left when it is killed.
-//!
-//! Law: each partition's messages come in their order and once.
+//! Each partition's messages are returned once and in order.
 
 use crate::channel::{self, Target, call};
 use crate::failure::Failure;
@@ -13,22 +11,22 @@ use danube_wire::proto::control::{DescribeTopicRequest, PeekMessagesRequest, Pee
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Messages that are asked for at a time.
+/// Maximum number of messages per read request.
 const ASKED_MAX: u32 = 500;
-/// How long after an answer without messages, or none at all, the broker is asked again.
+/// Delay before polling again after empty or failed reads.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How often in a row it may not answer; together longer than a restart takes.
+/// Maximum consecutive retries of a failed read; enough to outlast a broker restart.
 const FAILURES_MAX: u32 = 120;
 
-/// A place in each partition of a topic.
+/// Polls the partitions of a topic in round-robin order, tracking a position in each.
 #[derive(Debug)]
 pub struct Reader {
     control: ControlClient,
-    /// Those with the next one to ask first.
+    /// Partitions in polling order; the front one is next.
     partitions: VecDeque<Partition>,
-    /// Read and not handed out; all of one partition.
+    /// Messages fetched from one partition and not yet returned.
     ready: VecDeque<PeekedMessage>,
-    /// Partitions in a row that had nothing new.
+    /// Number of consecutive polls that returned no messages.
     silent: usize,
     failures: u32,
 }
@@ -40,10 +38,7 @@ struct Partition {
 }
 
 impl Reader {
-    /// Looks where the partitions are.
-    ///
-    /// # Errors
-    /// There is no such topic, or no broker.
+    /// Looks up the topic's partitions and positions the reader at `from`.
     pub async fn open(broker: &Target, topic: &str, from: Position) -> Result<Reader, Failure> {
         let mut control = broker.session().control().await?;
         let request = DescribeTopicRequest { name: topic.to_owned() };
@@ -53,7 +48,7 @@ impl Reader {
         let partitions = described.partitions.into_iter().map(|partition| Partition {
             name: partition.name,
             from: match from {
-                // Where that is now: what comes from here on is what is wanted.
+                // Pin `latest` to the current end, so that messages between polls are not skipped.
                 Position::Latest => Position::Offset(Offset(partition.next_offset)),
                 from => from,
             },
@@ -62,10 +57,8 @@ impl Reader {
         Ok(Reader { control, partitions, ready: VecDeque::new(), silent: 0, failures: 0 })
     }
 
-    /// Waits for the next message. Nothing is lost when this is not waited for.
-    ///
-    /// # Errors
-    /// The topic is gone, or no broker answers for long.
+    /// Waits for the next message. Cancel safe. Fails if the topic is deleted or the broker stays
+    /// unreachable.
     pub async fn next(&mut self) -> Result<PeekedMessage, Failure> {
         loop {
             if let Some(message) = self.ready.pop_front() {
@@ -98,7 +91,7 @@ impl Reader {
         }
     }
 
-    /// Takes an answer about the first partition, and lets the next one have its turn.
+    /// Buffers the messages read from the front partition and moves that partition to the back.
     fn take(&mut self, messages: Vec<PeekedMessage>) {
         self.failures = 0;
         self.silent = if messages.is_empty() { self.silent + 1 } else { 0 };

@@ -1,7 +1,8 @@
-//! Where messages come from: a consumer on either wire, or the log itself.
+//! Message sources of `danube consume`: a consumer on either protocol, or a reader without a
+//! subscription.
 //!
-//! Law: an ack or nack is asked for before the next message is printed, and answered before the command
-//! ends; one that fails is told, and changes nothing else.
+//! Each ack or nack is issued before the next message is printed and awaited before the command
+//! exits. A failed one only causes a warning.
 
 use super::Arguments;
 use super::print::Printed;
@@ -16,38 +17,33 @@ use danube_wire::proto::control::PeekedMessage;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Acks that are not answered; beyond them the oldest is waited for.
+/// Maximum number of unconfirmed acks before the oldest is awaited.
 const ACKS_MAX: usize = 1_000;
-/// Messages that may wait for being printed.
+/// Maximum number of messages prefetched for printing.
 const PREFETCH_MAX: u64 = 1_000;
 
-/// A consumer on either wire.
+/// The source of the messages that `danube consume` prints.
 pub enum Source {
-    /// Over `danube.stream.v1`.
+    /// A consumer on the native protocol.
     Native {
-        /// The consumer.
         consumer: danube_sdk::Consumer,
-        /// Asked for and not known to be answered, oldest first.
+        /// Acks and nacks that the broker has not confirmed, oldest first.
         acks: VecDeque<Ack>,
     },
-    /// As the published clients do it.
+    /// A consumer on the compatible API.
     Compatible(compat::Consumer),
-    /// Where they lie, without a subscription.
+    /// A reader without a subscription.
     Log(Reader),
 }
 
-/// A message that is not settled yet.
+/// A received message that has not been acked or nacked.
 pub enum Received {
-    /// From [`Source::Native`].
     Native(danube_sdk::Message),
-    /// From [`Source::Compatible`].
     Compatible(compat::Received),
-    /// From [`Source::Log`].
     Log(PeekedMessage),
 }
 
 impl Received {
-    /// What is printed of it.
     pub fn printed(&self) -> Printed {
         match self {
             Received::Native(message) => message.into(),
@@ -58,10 +54,7 @@ impl Received {
 }
 
 impl Source {
-    /// Subscribes as the flags say.
-    ///
-    /// # Errors
-    /// Why nothing can be received.
+    /// Subscribes with the protocol and options selected by the flags.
     pub async fn subscribe(
         arguments: &Arguments,
         broker: &Target,
@@ -94,7 +87,7 @@ impl Source {
             SubscriptionType::Failover => builder.failover(),
             SubscriptionType::KeyShared => builder.key_shared(arguments.key_filter.iter()),
         };
-        // What will not be printed stays with the broker, for other consumers.
+        // Prefetch no more than `--count`, leaving the rest to other consumers.
         let prefetch = arguments.wanted(0).min(PREFETCH_MAX);
         let builder = builder.name(&arguments.consumer).prefetch(prefetch as u32);
         let builder = builder.in_flight_max(arguments.in_flight_max.unwrap_or_default());
@@ -106,10 +99,7 @@ impl Source {
         Ok(Source::Native { consumer, acks: VecDeque::new() })
     }
 
-    /// Reads from a place on, as nobody.
-    ///
-    /// # Errors
-    /// Why nothing can be read, or a flag that is about a subscription.
+    /// Opens a reader at `from` without a subscription. Rejects flags that need one.
     pub async fn read(
         arguments: &Arguments,
         broker: &Target,
@@ -128,10 +118,7 @@ impl Source {
         Reader::open(broker, topic.as_str(), from).await.map(Source::Log)
     }
 
-    /// Waits for the next message.
-    ///
-    /// # Errors
-    /// That nothing can be received any more, and why.
+    /// Waits for the next message. An error is permanent.
     pub async fn next(&mut self) -> Result<Received, Failure> {
         match self {
             Source::Compatible(consumer) => consumer.next().await.map(Received::Compatible),
@@ -143,7 +130,7 @@ impl Source {
         }
     }
 
-    /// Finishes a message.
+    /// Acknowledges a message.
     pub async fn ack(&mut self, received: &Received) {
         match (self, received) {
             (Source::Native { consumer, acks }, Received::Native(message)) => {
@@ -153,12 +140,12 @@ impl Source {
                 let acked = consumer.ack(received).await;
                 warn_if_failed(acked.map_err(|status| status.message().to_owned()));
             }
-            // It belongs to nobody.
+            // Without a subscription there is nothing to acknowledge.
             _ => {}
         }
     }
 
-    /// Gives a message back as failed.
+    /// Nacks a message with the failure `reason`.
     pub async fn nack(&mut self, received: &Received, reason: &str) {
         match (self, received) {
             (Source::Native { consumer, acks }, Received::Native(message)) => {
@@ -172,7 +159,8 @@ impl Source {
         }
     }
 
-    /// Waits for what is not answered, and gives back what is not acknowledged.
+    /// Waits for pending acks, then closes the consumer, which releases its unacknowledged
+    /// messages.
     pub async fn close(self) {
         if let Source::Native { consumer, acks } = self {
             for ack in acks {
@@ -183,7 +171,7 @@ impl Source {
     }
 }
 
-/// Remembers what was asked for, and waits for the oldest if that is too much.
+/// Tracks a pending ack, and awaits the oldest once there are more than [`ACKS_MAX`].
 async fn asked(acks: &mut VecDeque<Ack>, ack: Ack) {
     acks.push_back(ack);
     if acks.len() > ACKS_MAX
@@ -193,14 +181,14 @@ async fn asked(acks: &mut VecDeque<Ack>, ack: Ack) {
     }
 }
 
-/// It comes again, once the broker is back; that is what at least once means.
+/// Warns about a failed ack or nack. The broker will redeliver the message.
 fn warn_if_failed(settled: Result<(), String>) {
     if let Err(why) = settled {
         tell!("warning: the broker did not hear what became of a message: {why}");
     }
 }
 
-/// The same place, as the client library has it.
+/// Converts a start position to the SDK's type.
 fn start(from: Position) -> danube_sdk::Position {
     match from {
         Position::Earliest => danube_sdk::Position::Earliest,

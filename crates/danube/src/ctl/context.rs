@@ -1,4 +1,4 @@
-//! `danube ctl context`: the clusters that this machine knows by name, in a file of the user's.
+//! `danube ctl context`: named cluster connections, stored in a per-user file.
 //!
 //! ```yaml
 //! current: prod
@@ -9,8 +9,7 @@
 //!     token_file: /home/ann/.config/danube/prod.token
 //! ```
 //!
-//! Law: the file is replaced whole, so that a crash leaves the old one or the new one; and it names
-//! secrets, but has none.
+//! The file is replaced atomically. It holds paths to secrets, never the secrets themselves.
 
 use crate::channel::Broker;
 use crate::failure::Failure;
@@ -24,7 +23,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{PathBuf, absolute};
 
-/// What to do with the context file.
+/// Manage named cluster connections
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     #[command(subcommand)]
@@ -33,35 +32,35 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Print the clusters and which one is current
+    /// List the contexts and mark the current one
     List,
-    /// Print the current cluster
+    /// Print the current context
     Show,
-    /// Remember a cluster, or give it another address; the first one becomes current. It is remembered with
-    /// the files of --ca, --token-file, --cert and --tls-key
+    /// Create or replace a context; the first one becomes current. The paths given with --ca,
+    /// --token-file, --cert and --tls-key are saved with it
     Set {
-        /// Its name
+        /// Context name
         #[arg(value_name = "NAME")]
         name: String,
-        /// The address of one of its brokers
+        /// Address of one of the cluster's brokers
         #[arg(value_name = "URL")]
         url: String,
     },
-    /// Make a cluster the current one
+    /// Make a context the current one
     Use {
-        /// Its name
+        /// Context name
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Forget a cluster
+    /// Remove a context
     Remove {
-        /// Its name
+        /// Context name
         #[arg(value_name = "NAME")]
         name: String,
     },
 }
 
-/// The file.
+/// Contents of the context file.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Contexts {
@@ -71,7 +70,7 @@ pub(super) struct Contexts {
     contexts: BTreeMap<String, Context>,
 }
 
-/// One cluster.
+/// The endpoint and credential files of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Context {
@@ -87,7 +86,7 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// A cluster at `endpoint`, if that and the files can be used.
+    /// Validates the endpoint and credential files, and makes the paths absolute.
     fn new(endpoint: String, security: Security) -> Result<Context, Failure> {
         if security.token.is_some() {
             return Err(Failure::usage("a context keeps no token, only where one is").help(
@@ -103,7 +102,7 @@ impl Context {
         Ok(Context { endpoint, ca, cert, key, token_file })
     }
 
-    /// What a command needs of it.
+    /// Converts the context to broker connection flags.
     pub(super) fn broker(self) -> Broker {
         let Context { endpoint, ca, cert, key: tls_key, token_file } = self;
         let security = Security { ca, cert, tls_key, token_file, ..Security::default() };
@@ -111,7 +110,7 @@ impl Context {
     }
 }
 
-/// The current cluster, as programs see it.
+/// JSON output of `context show`.
 #[derive(Serialize)]
 struct Shown {
     current: Option<String>,
@@ -119,7 +118,7 @@ struct Shown {
     context: Context,
 }
 
-/// `$DANUBE_CONTEXT_FILE`, else `danube/contexts.yml` where the user's configuration is.
+/// Returns `$DANUBE_CONTEXT_FILE`, or `danube/contexts.yml` in the user's configuration directory.
 fn path() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     if let Some(file) = set("DANUBE_CONTEXT_FILE") {
@@ -131,7 +130,7 @@ fn path() -> Option<PathBuf> {
 }
 
 impl Contexts {
-    /// Reads the file; none is one without contexts.
+    /// Reads the context file; a missing file counts as empty.
     pub(super) fn read() -> Result<Contexts, Failure> {
         let Some(path) = path() else { return Ok(Contexts::default()) };
         let text = match std::fs::read_to_string(&path) {
@@ -150,7 +149,7 @@ impl Contexts {
         })
     }
 
-    /// A cluster.
+    /// Returns the context called `name`, or an error that lists the known ones.
     pub(super) fn named(&self, name: &str) -> Result<Context, Failure> {
         self.contexts.get(name).cloned().ok_or_else(|| {
             let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
@@ -161,7 +160,7 @@ impl Contexts {
         })
     }
 
-    /// The current cluster.
+    /// Returns the current context, if one is set.
     pub(super) fn current(&self) -> Result<Option<Context>, Failure> {
         self.current.as_deref().map(|name| self.named(name)).transpose()
     }

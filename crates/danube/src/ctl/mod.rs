@@ -1,9 +1,7 @@
-//! `danube ctl`: the operators' tool. A thin shell around the operations:
-//! where the broker is, how the result is printed, and the exit code.
+//! `danube ctl`: selects a broker, runs an admin operation, and prints its result.
 //!
-//! Law: no verb is known here by name; all of them come from [`danube_ops::OPS`], but for
-//! `context` and `security tokens create` and `validate`, which are about this machine and ask nobody, and for
-//! `produce` and `consume`, which are the commands of these names.
+//! Subcommands come from [`danube_ops::OPS`], except `produce`, `consume` and the offline commands
+//! `context` and `security tokens create` and `validate`.
 
 mod ask;
 mod context;
@@ -22,19 +20,19 @@ use danube_ops::{Reply, Session};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// What every verb takes.
+/// Flags shared by all `ctl` subcommands.
 #[derive(Debug, Args)]
 struct Common {
     /// The broker's address [default: that of the context, else 127.0.0.1:6650]
     #[arg(long, value_name = "URL", env = "DANUBE_ADMIN_ENDPOINT", global = true)]
     endpoint: Option<String>,
-    /// The cluster to talk to, by its name in the context file
+    /// The cluster to connect to, by its name in the context file
     #[arg(long, value_name = "NAME", env = "DANUBE_CONTEXT", global = true)]
     context: Option<String>,
     /// How to print the result
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text", global = true)]
     output: Format,
-    /// Print it again each time it has changed, looking every SECONDS
+    /// Poll every SECONDS and print the result whenever it changes
     #[arg(
         long,
         value_name = "SECONDS",
@@ -45,15 +43,15 @@ struct Common {
         global = true
     )]
     watch: Option<u64>,
-    /// Where the result is written instead; see [`official_words`].
+    /// File to write the result to instead of stdout
     #[arg(long, hide = true, global = true, conflicts_with = "watch")]
     output_file: Option<PathBuf>,
     #[command(flatten)]
     security: Administration,
 }
 
-/// The words of a command line, in which `--output` of `cluster export-config` may name a file, as the official command has it.
-/// Everywhere else it names a format.
+/// Rewrites `cluster export-config --output FILE`, which the upstream CLI accepts, to
+/// `--output-file`. Everywhere else `--output` names a format.
 pub fn official_words(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<OsString> = words.collect();
     let verb = words.windows(2).position(|pair| pair[0] == "cluster" && pair[1] == "export-config");
@@ -71,14 +69,14 @@ pub fn official_words(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
     words
 }
 
-/// What was typed, and is not from the environment.
+/// Connection settings given on the command line rather than by environment variables.
 #[derive(Debug)]
 struct Typed {
     endpoint: bool,
     security: Security,
 }
 
-/// One verb with its arguments.
+/// A parsed `ctl` subcommand with its flags.
 #[derive(Debug)]
 pub struct Arguments {
     common: Common,
@@ -88,11 +86,11 @@ pub struct Arguments {
 
 #[derive(Debug)]
 enum What {
-    /// An operation. It is parsed each time it runs, which with `--watch` is more than once.
+    /// An admin operation, kept unparsed because `--watch` parses it again for each run.
     Operation(ArgMatches),
-    /// Something about the context file.
+    /// A `context` subcommand.
     Context(context::Arguments),
-    /// A token that no broker is asked for.
+    /// An offline `security tokens` subcommand.
     Tokens(tokens::Tokens),
     /// `danube produce`.
     Produce(Box<produce::Arguments>),
@@ -115,7 +113,7 @@ impl FromArgMatches for Arguments {
                 What::Consume(Box::new(consume::Arguments::from_arg_matches(of_consume)?))
             }
             _ => {
-                // What is wrong with it is told now.
+                // Report invalid arguments at parse time.
                 danube_ops::find(matches)?;
                 What::Operation(matches.clone())
             }
@@ -151,7 +149,8 @@ impl Common {
         Typed { endpoint, security: self.security.0.clone().typed(matches) }
     }
 
-    /// Flag before flag, then a context that is named, then the environment, then the current context.
+    /// Selects the broker by precedence: `--endpoint`, a named context, the environment, the
+    /// current context.
     fn broker(self, typed: Typed) -> Result<Broker, Failure> {
         let Administration(security) = self.security;
         match (self.endpoint, self.context) {
@@ -168,10 +167,7 @@ impl Common {
     }
 }
 
-/// The broker that a command line of `danube ctl` is about.
-///
-/// # Errors
-/// What is wrong with the context file or the files of the credentials.
+/// Returns the broker that a `danube ctl` command line selects.
 pub fn target_of(matches: &ArgMatches) -> Result<Target, Failure> {
     let common = Common::from_arg_matches(matches);
     let common = common.map_err(|error| Failure::usage(error.to_string()))?;
@@ -179,10 +175,8 @@ pub fn target_of(matches: &ArgMatches) -> Result<Target, Failure> {
     common.broker(typed)?.target()
 }
 
-/// The broker at `endpoint`, or that of the current context; `security` before the context's.
-///
-/// # Errors
-/// What is wrong with the context file.
+/// Returns the broker at `endpoint`, or else the current context's. `security` overrides the
+/// context's credentials.
 pub fn broker(endpoint: Option<String>, security: Security) -> Result<Broker, Failure> {
     let current = if endpoint.is_none() { Contexts::read()?.current()? } else { None };
     Ok(match current.map(Context::broker) {
@@ -191,19 +185,14 @@ pub fn broker(endpoint: Option<String>, security: Security) -> Result<Broker, Fa
     })
 }
 
-/// The brokers' histories say who changed what.
+/// Opens a session labelled with the OS user name, which brokers record in their change history.
 fn acting(target: &Target) -> Session {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
     target.session().acting_as(&user.unwrap_or_default())
 }
 
-/// Runs one verb.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached;
-/// [`Exit::Partial`](crate::failure::Exit::Partial) when some of it was done, which is printed;
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when the answer that is printed is a no;
-/// [`Exit::Pending`](crate::failure::Exit::Pending) after a dry run that found something to do.
+/// Runs one `ctl` subcommand and prints its result. Partial success, a refusal and a dry run with
+/// pending changes each have their own exit code.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     if arguments.common.watch.is_some() && !matches!(arguments.what, What::Operation(_)) {
         return Err(watch::refused());

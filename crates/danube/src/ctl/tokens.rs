@@ -1,6 +1,7 @@
-//! `danube ctl security tokens create` and `validate`: tokens without a broker, by whoever has its secret.
+//! `danube ctl security tokens create` and `validate`: sign and verify tokens offline.
 //!
-//! They are no operations, so no program and no page is ever given that secret.
+//! These are not admin operations, so the signing secret never reaches the MCP server or the
+//! console.
 
 use crate::config::Hidden;
 use crate::failure::Failure;
@@ -17,20 +18,20 @@ use danube_ops::view;
 use serde_json::json;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What to do.
+/// Manage tokens
 #[derive(Debug, Subcommand)]
 pub(super) enum Tokens {
-    /// Sign a token here, with the brokers' secret, and print it
+    /// Sign a token offline with the brokers' secret, and print it
     Create {
-        /// Who will call with it; bindings name them
+        /// Principal that the token identifies, as named in role bindings
         #[arg(long, value_name = "NAME")]
         subject: String,
         #[command(flatten)]
         key: Key,
-        /// How long it is good: 24h, 30d, 4w
+        /// Token lifetime: 24h, 30d, 4w
         #[arg(long, value_name = "TIME", default_value = "8760h")]
         ttl: String,
-        /// Whether it is a person or a program
+        /// Principal type
         #[arg(
             long,
             value_name = "TYPE",
@@ -39,17 +40,17 @@ pub(super) enum Tokens {
         )]
         r#type: String,
     },
-    /// Print whose token --token is, and until when, if the brokers' secret has signed it
+    /// Verify --token offline with the brokers' secret, and print its principal and expiry
     Validate {
         #[command(flatten)]
         key: Key,
     },
 }
 
-/// What the brokers sign with.
+/// The token signing secret.
 #[derive(Debug, clap::Args)]
 pub(super) struct Key {
-    /// The brokers' secret for tokens
+    /// The brokers' token signing secret
     #[arg(long, value_name = "SECRET", env = "DANUBE_JWT_SECRET_KEY", hide_env_values = true)]
     secret_key: Hidden,
 }
@@ -61,14 +62,14 @@ impl Key {
     }
 }
 
-/// Adds them to the verbs that ask a broker.
+/// Adds the offline subcommands to `security tokens`.
 pub(super) fn augment(command: Command) -> Command {
     command.mut_subcommand("security", |security| {
         security.mut_subcommand("tokens", Tokens::augment_subcommands)
     })
 }
 
-/// One of them, if the command line asks for it.
+/// Parses an offline token subcommand, or returns `None` for any other command.
 pub(super) fn asked(matches: &ArgMatches) -> Option<Result<Tokens, clap::Error>> {
     let ("security", of_security) = matches.subcommand()? else { return None };
     let ("tokens", of_tokens) = of_security.subcommand()? else { return None };
@@ -76,10 +77,7 @@ pub(super) fn asked(matches: &ArgMatches) -> Option<Result<Tokens, clap::Error>>
     is_ours.then(|| Tokens::from_arg_matches(of_tokens))
 }
 
-/// Does it.
-///
-/// # Errors
-/// What is wrong with the secret, an argument or the token.
+/// Creates or validates a token and prints the result.
 pub(super) fn run(tokens: Tokens, security: &Security, format: Format) -> Result<(), Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = WallMs(u64::try_from(now.as_millis()).unwrap_or(u64::MAX));

@@ -1,6 +1,4 @@
-//! `--watch`: the same question again and again, printed when the answer is another one.
-//!
-//! Law: only what changes nothing is asked more than once.
+//! `--watch`: repeats a read-only operation and prints its result whenever it changes.
 
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -11,10 +9,10 @@ use danube_ops::{Effect, Reply, Session};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// Clears a terminal and puts the cursor to its top.
+/// ANSI sequence that clears the terminal and moves the cursor to the top.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
-/// What was asked for cannot be asked again and again.
+/// Returns the usage error for `--watch` on a command that is not read-only.
 pub(super) fn refused() -> Failure {
     Failure::usage("--watch is for verbs that change nothing")
         .help("leave it out, or watch a verb such as `topics describe`")

@@ -1,9 +1,6 @@
-//! `danube demo`: a task queue with a flaky worker, told in the terminal step by step.
+//! `danube demo`: a narrated task queue with unreliable workers, on a temporary in-process broker.
 //!
-//! A broker runs inside this process, on free ports and in a directory that goes away at the end.
-//! All that is shown happens through the client and the operations that everybody has.
-//!
-//! Law: it ends by itself, with exit code 0 only if every job was done exactly as it was told.
+//! It uses only the public APIs, and exits with 0 only if every step went as narrated.
 
 mod stage;
 mod story;
@@ -15,18 +12,15 @@ use crate::signals::Signals;
 use stage::Stage;
 use temporary::TemporaryBroker;
 
-/// Watch redelivery, dead letters and replay at work: a short story with a broker of its own
+/// Demonstrate redelivery, dead letters and replay on a temporary broker
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Make no pauses for a reader; there are none anyway when stdout is not a terminal
+    /// Skip the reading pauses; implied when stdout is not a terminal
     #[arg(long)]
     fast: bool,
 }
 
-/// Plays the story.
-///
-/// # Errors
-/// That the broker cannot start, or what did not happen as the story tells it.
+/// Runs the demo. Fails if the broker cannot start or a step has an unexpected result.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
     let broker = TemporaryBroker::start().await?;

@@ -1,7 +1,4 @@
-//! How the story is shown: headings, words, what is typed and what comes out, with time to read.
-//!
-//! Law: pauses and colours only where a person watches; what is shown of an operation is what the
-//! operation said.
+//! Terminal output of the demo. Pauses and colours are used only on a terminal.
 
 use super::temporary::TemporaryBroker;
 use crate::failure::Failure;
@@ -11,9 +8,9 @@ use danube_ops::{Credentials, Reply, Session};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// Time to read a line of words, a command, and what came out of it.
+/// Pause after narration, a command or its output.
 const READ: Duration = Duration::from_millis(450);
-/// Time between two things that happen.
+/// Pause after an event line.
 const BEAT: Duration = Duration::from_millis(180);
 
 const BOLD: &str = "\x1b[1m";
@@ -22,14 +19,14 @@ const GREEN: &str = "\x1b[32m";
 const RED: &str = "\x1b[31m";
 const RESET: &str = "\x1b[0m";
 
-/// How something that happens turns out.
+/// Whether a demo event is shown as a success or a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
     Good,
     Bad,
 }
 
-/// Where the story is shown, and the way to its broker for what is typed.
+/// Prints the demo and runs its `ctl` commands against the broker.
 pub struct Stage {
     is_watched: bool,
     has_colours: bool,
@@ -37,7 +34,7 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// For the terminal that this process has, if it has one.
+    /// Creates the demo's output, enabling pauses and colours if stdout is a terminal.
     pub fn set(fast: bool, broker: &TemporaryBroker) -> Stage {
         let is_terminal = std::io::stdout().is_terminal();
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -49,7 +46,7 @@ impl Stage {
         }
     }
 
-    /// Begins a part of the story.
+    /// Prints a section heading.
     pub async fn heading(&self, text: &str) -> Result<(), Failure> {
         output::line("")?;
         output::styled_line(self.coloured(BOLD, text))?;
@@ -57,14 +54,14 @@ impl Stage {
         Ok(())
     }
 
-    /// Tells something, in a line or two short enough for any terminal.
+    /// Prints narration and pauses.
     pub async fn say(&self, text: &str) -> Result<(), Failure> {
         output::line(text)?;
         self.pause(READ).await;
         Ok(())
     }
 
-    /// Shows something that happens: to whom, with what, and how it turns out.
+    /// Prints one event line: the actor, the job and the coloured outcome.
     pub async fn happens(
         &self,
         who: &str,
@@ -78,7 +75,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Types `danube ctl` with these words, does it, and shows what it says.
+    /// Prints a `danube ctl` command, runs it and prints its output.
     pub async fn ctl(&self, words: &str) -> Result<Reply, Failure> {
         let typed = format!("$ danube ctl {words}");
         output::styled_line(format!("  {}", self.coloured(BOLD, &typed)))?;
@@ -96,7 +93,7 @@ impl Stage {
         Ok(reply)
     }
 
-    /// The same without showing it.
+    /// Runs a `danube ctl` command without printing anything.
     pub async fn ask(&self, words: &str) -> Result<Reply, Failure> {
         let line = std::iter::once("ctl").chain(words.split_whitespace());
         let matches = danube_ops::commands(Command::new("ctl")).try_get_matches_from(line);

@@ -1,6 +1,5 @@
-//! The story: six jobs, a worker that dies, a job that nobody can do until somebody can.
-//!
-//! Law: each turn of it is checked where it happens; what does not come as told is an error.
+//! The demo script: six jobs, a worker crash, and a job that is dead-lettered and replayed. Each
+//! step checks its result.
 
 use super::stage::{Stage, Turn};
 use super::temporary::TemporaryBroker;
@@ -14,17 +13,17 @@ use std::time::{Duration, Instant};
 const TOPIC: &str = "/default/thumbnails";
 const WORKERS: &str = "workers";
 const FILES: [&str; 6] = ["ant.png", "bee.png", "cat.png", "dog.svg", "elk.png", "fox.png"];
-/// The job at which the first worker dies.
+/// The job during which the first worker crashes.
 const FATAL: &str = "cat.png";
-/// The job that the first version of the worker cannot do, and what it says of it.
+/// The job that fails until the worker is fixed.
 const HARD: &str = "dog.svg";
 const COMPLAINT: &str = "cannot read SVG";
-/// Deliveries that the policy allows.
+/// Maximum deliveries per job under the demo's failure policy.
 const DELIVERIES_MAX: u32 = 3;
-/// How long dead letters may take to appear.
+/// Timeout for the dead letter to appear.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What has happened so far.
+/// Delivery and completion counts per job.
 #[derive(Default)]
 struct Ledger {
     deliveries: BTreeMap<String, u32>,
@@ -32,7 +31,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// Counts a delivery; answers which one of its job it is.
+    /// Counts a delivery of `job` and returns its attempt number.
     fn delivered(&mut self, job: &Job) -> u32 {
         let count = self.deliveries.entry(job.file.clone()).or_default();
         *count += 1;
@@ -44,10 +43,7 @@ impl Ledger {
     }
 }
 
-/// Plays it.
-///
-/// # Errors
-/// What did not come as told.
+/// Runs all steps of the demo, failing at the first unexpected result.
 pub async fn play(stage: &Stage, broker: &TemporaryBroker) -> Result<(), Failure> {
     let began = Instant::now();
     let at = broker.addresses();
@@ -232,7 +228,7 @@ fn ordinal(count: u32) -> String {
     }
 }
 
-/// Holds the story to what it tells.
+/// Fails the demo with the message from `otherwise` unless `holds` is true.
 fn expect(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), Failure> {
     if holds {
         return Ok(());

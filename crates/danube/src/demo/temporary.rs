@@ -1,22 +1,17 @@
-//! A broker for a few seconds: free ports of the loopback address, and a directory of its own.
-//!
-//! Law: whatever happens, the directory is removed.
+//! A short-lived broker on free loopback ports, whose data directory is removed on drop.
 
 use crate::failure::Failure;
 use danube_broker::{Addresses, Broker, BrokerOptions};
 use std::path::{Path, PathBuf};
 
-/// A running broker and its files.
+/// An in-process broker with a temporary data directory.
 pub struct TemporaryBroker {
     broker: Broker,
     dir: TemporaryDir,
 }
 
 impl TemporaryBroker {
-    /// Starts it.
-    ///
-    /// # Errors
-    /// That there is no room for it, or why it does not start.
+    /// Creates the temporary directory and starts the broker.
     pub async fn start() -> Result<TemporaryBroker, Failure> {
         let dir = TemporaryDir::make()?;
         let options = BrokerOptions::local(&dir.path);
@@ -25,20 +20,15 @@ impl TemporaryBroker {
         Ok(TemporaryBroker { broker, dir })
     }
 
-    /// Where it listens.
     pub fn addresses(&self) -> Addresses {
         self.broker.addresses()
     }
 
-    /// Where its files are.
     pub fn dir(&self) -> &Path {
         &self.dir.path
     }
 
-    /// Stops it and removes its files.
-    ///
-    /// # Errors
-    /// That it did not stop as it should.
+    /// Stops the broker and removes its data directory.
     pub async fn stop(self) -> Result<(), Failure> {
         self.broker.stop().await.map_err(|error| Failure::refused(error.to_string()))
     }
@@ -52,7 +42,7 @@ struct TemporaryDir {
 impl TemporaryDir {
     fn make() -> Result<TemporaryDir, Failure> {
         let path = std::env::temp_dir().join(format!("danube-demo-{}", std::process::id()));
-        // Not there before, so it is nobody else's.
+        // `create_dir` fails if the path exists, so the directory deleted later is always ours.
         std::fs::create_dir(&path).map_err(|error| {
             Failure::refused(format!("directory `{}` cannot be made: {error}", path.display()))
                 .help("remove it, or set TMPDIR to a directory that can be written")

@@ -1,6 +1,4 @@
-//! The workers of the story: they make thumbnails, after a fashion.
-//!
-//! Law: a worker says of a job only what it did with it: acknowledged, refused, or nothing at all.
+//! The demo's simulated thumbnail workers.
 
 use super::stage::{Stage, Turn};
 use crate::compat::{Cluster, Consumer, ConsumerSpec, Received, SubscriptionType};
@@ -9,34 +7,30 @@ use danube_wire::proto::danube::StreamMessage;
 use std::time::Duration;
 use tonic::Status;
 
-/// How long a worker waits for a job before the story has failed.
+/// How long a worker waits for a job before the demo fails.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A worker.
+/// A named consumer of the demo's job queue.
 pub struct Worker {
     name: &'static str,
     consumer: Consumer,
 }
 
-/// A job in a worker's hands.
+/// A job delivered to a worker and not yet acknowledged.
 pub struct Job {
     received: Received,
-    /// What it is to work on.
+    /// Name of the image file to process.
     pub file: String,
 }
 
 impl Job {
-    /// The message that it came as.
     pub fn message(&self) -> &StreamMessage {
         &self.received.message
     }
 }
 
 impl Worker {
-    /// Subscribes.
-    ///
-    /// # Errors
-    /// What the broker said.
+    /// Creates a worker as a consumer of a shared subscription.
     pub async fn hire(
         name: &'static str,
         cluster: &Cluster,
@@ -53,10 +47,7 @@ impl Worker {
         Ok(Worker { name, consumer: Consumer::subscribe(cluster, spec).await? })
     }
 
-    /// Waits for the next job.
-    ///
-    /// # Errors
-    /// That none came.
+    /// Waits up to [`JOB_TIMEOUT`] for the next job.
     pub async fn next(&mut self) -> Result<Job, Failure> {
         let next = tokio::time::timeout(PATIENCE, self.consumer.next()).await;
         let received = next.map_err(|_| {
@@ -66,19 +57,13 @@ impl Worker {
         Ok(Job { received, file })
     }
 
-    /// It is done.
-    ///
-    /// # Errors
-    /// What the broker said, or that nobody reads.
+    /// Acknowledges `job` and prints the event.
     pub async fn done(&self, stage: &Stage, job: &Job, note: &str) -> Result<(), Failure> {
         self.consumer.ack(&job.received).await.map_err(|status| self.refused(&status))?;
         stage.happens(self.name, &job.file, Turn::Good, &format!("done{note}")).await
     }
 
-    /// It cannot be done.
-    ///
-    /// # Errors
-    /// What the broker said, or that nobody reads.
+    /// Nacks `job` with `reason` and prints the event.
     pub async fn fails(
         &self,
         stage: &Stage,
@@ -91,10 +76,7 @@ impl Worker {
         stage.happens(self.name, &job.file, Turn::Bad, &format!("failed: {reason}{note}")).await
     }
 
-    /// Dies with a job in its hands: its connection ends, and nobody says anything.
-    ///
-    /// # Errors
-    /// That nobody reads.
+    /// Simulates a crash by disconnecting without acknowledging `job`.
     pub async fn dies(self, stage: &Stage, job: Job) -> Result<(), Failure> {
         let Worker { name, consumer } = self;
         drop(consumer);

@@ -1,6 +1,6 @@
-//! One line for each call of a tool: when, who, what, with which arguments, and how it ended.
+//! Audit log of MCP tool calls, as JSON lines.
 //!
-//! Law: a call whose line cannot be written does not happen.
+//! Invariant: a call does not run unless its audit line has been written.
 
 use crate::failure::Failure;
 use danube_core::position::Rfc3339;
@@ -14,28 +14,28 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Characters of one argument that are written down.
+/// Maximum number of characters logged per string argument.
 const ARGUMENT_LEN_MAX: usize = 256;
-/// Entries of one list or object that are written down.
+/// Maximum number of entries logged per list or object.
 const ENTRIES_MAX: usize = 64;
-/// Levels of lists and objects that are written down: the arguments, and a list in them.
+/// Maximum nesting depth logged: the arguments object and one level inside it.
 const DEPTH_MAX: usize = 2;
 
-/// Where the lines go.
+/// Writer of the MCP audit log.
 #[derive(Debug)]
 pub(super) struct Audit {
-    /// `None`: stderr.
+    /// The audit file, or `None` to write to stderr.
     file: Option<Mutex<File>>,
 }
 
-/// One call.
+/// One audit record of a tool call.
 #[derive(Debug)]
 pub(super) struct Line<'a> {
     pub(super) client: &'a str,
     pub(super) tool: &'a str,
-    /// With their secrets already redacted.
+    /// The tool's arguments, with secrets already redacted.
     pub(super) arguments: &'a Value,
-    /// `asked`, then `ok`, `refused` or `failed`.
+    /// `asked` before the call runs; `ok`, `refused` or `failed` afterwards.
     pub(super) outcome: &'a str,
     pub(super) why: Option<&'a str>,
 }

@@ -1,8 +1,6 @@
-//! `danube mcp`: the operations as tools for AI agents and assistants, by the Model Context
-//! Protocol, over stdio or over HTTP.
+//! `danube mcp`: serves the admin operations as Model Context Protocol tools over stdio or HTTP.
 //!
-//! Law: no tool is known here by name; all of them come from [`danube_ops::tools`], and what a
-//! caller may do is told at the handshake and decided there.
+//! The tools, and which of them each access level allows, come from [`danube_ops::tools`].
 
 mod audit;
 mod prompts;
@@ -42,19 +40,19 @@ pub struct Arguments {
         env = "DANUBE_ADMIN_ENDPOINT"
     )]
     endpoint: Option<String>,
-    /// Offer no tool that changes anything
+    /// Offer only read-only tools
     #[arg(long, conflicts_with = "allow_destructive")]
     read_only: bool,
-    /// Offer tools that destroy or move data too; each call of one must be confirmed
+    /// Also offer tools that delete or move data; each call must be confirmed
     #[arg(long)]
     allow_destructive: bool,
     /// Serve HTTP at this address, under /mcp, instead of stdio; port 0 takes a free one
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
-    /// What HTTP callers must send as their bearer token
+    /// Bearer token that HTTP clients must send
     #[arg(long, value_name = "TOKEN", env = "DANUBE_MCP_TOKEN", hide_env_values = true)]
     http_token: Option<String>,
-    /// Refuse longer answers of reading tools; 0 is no limit
+    /// Maximum response size of read-only tools; 0 is no limit
     #[arg(long, value_name = "BYTES", default_value_t = server::ANSWER_LEN_MAX)]
     max_answer_bytes: usize,
     /// Append a line for each call to this file instead of stderr
@@ -65,8 +63,8 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Gives `--token` the meaning that it had in the first release, the token of HTTP callers, if it cannot
-    /// be meant for the broker: a broker accepts only a JWT.
+    /// Treats `--token` as `--http-token`, its meaning in the first release, if it is not a JWT and
+    /// so cannot be a broker token.
     fn reassign_token(&mut self) {
         let is_jwt = |token: &str| token.starts_with("eyJ") && token.split('.').count() == 3;
         if self.http.is_none() || self.http_token.is_some() {
@@ -86,11 +84,7 @@ impl Arguments {
     }
 }
 
-/// Serves until the client goes away (stdio) or a signal comes.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage) for flags that do not go together,
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when the address or the audit log cannot be used.
+/// Serves MCP until a signal arrives or the stdio client disconnects.
 pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
     arguments.reassign_token();
     let answer_len_max = arguments.max_answer_bytes;
@@ -158,7 +152,7 @@ async fn http(
     served.map_err(|error| Failure::refused(format!("HTTP stopped: {error}")))
 }
 
-/// Lets nobody in without the token, where there is one.
+/// Rejects requests without the bearer token, if one is configured.
 async fn authorised(
     State(token): State<Option<Arc<str>>>,
     request: Request,
@@ -178,7 +172,7 @@ async fn authorised(
     }
 }
 
-/// Whether two texts are the same, in a time that does not tell where they differ.
+/// Compares two tokens in constant time.
 fn same(given: &str, wanted: &str) -> bool {
     let differing = given.bytes().zip(wanted.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
     given.len() == wanted.len() && differing == 0

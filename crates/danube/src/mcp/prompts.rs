@@ -1,4 +1,4 @@
-//! Prompts: how an assistant goes about the tasks that operators have most often.
+//! MCP prompts that guide an assistant through common operator tasks.
 
 use rmcp::model::{ErrorData, GetPromptResult, Prompt, PromptArgument, PromptMessage, Role};
 use serde_json::{Map, Value};
@@ -8,7 +8,6 @@ const TRIAGE: &str = "dead_letter_triage";
 const EVOLUTION: &str = "manage_schema_evolution";
 const SECURING: &str = "secure_cluster_setup";
 
-/// All prompts.
 pub(super) fn list() -> Vec<Prompt> {
     let argument = |name: &str, about: &str, required| {
         PromptArgument::new(name).with_description(about).with_required(required)
@@ -36,7 +35,7 @@ pub(super) fn list() -> Vec<Prompt> {
     ]
 }
 
-/// One prompt with its arguments put in.
+/// Renders the prompt called `name` with its arguments.
 pub(super) fn get(
     name: &str,
     arguments: &Map<String, Value>,

@@ -1,7 +1,5 @@
-//! Resources: topics as they are set up and as they stand, namespaces as manifests, and what is measured.
-//!
-//! `danube://metrics`, `danube://topics/{namespace}/{+topic}`, where the topic may have slashes, and
-//! `danube://manifests/{namespace}`.
+//! MCP resources: `danube://metrics`, `danube://topics/{namespace}/{+topic}` (the topic may contain
+//! slashes) and `danube://manifests/{namespace}`.
 
 use danube_ops::{OPS, OpError, Session};
 use rmcp::model::{ErrorData, ReadResourceResult, Resource, ResourceContents, ResourceTemplate};
@@ -11,10 +9,11 @@ use std::collections::BTreeSet;
 const TOPICS: &str = "danube://topics";
 const MANIFESTS: &str = "danube://manifests/";
 const METRICS: &str = "danube://metrics";
-/// Topics that are listed; the others can be read all the same.
+/// Maximum number of topics in the resource list; unlisted topics can still be read.
 const LISTED_MAX: usize = 500;
 
-/// Runs an operation by its path.
+/// Runs the admin operation at `path`, such as `("topics", "describe")`, and returns its JSON
+/// result.
 async fn ask(session: &Session, path: (&str, &str), arguments: Value) -> Result<Value, ErrorData> {
     let op = OPS.iter().find(|op| op.spec.path == path).ok_or_else(|| {
         ErrorData::internal_error(format!("{path:?} is not an operation of this version"), None)

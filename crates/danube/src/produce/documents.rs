@@ -6,16 +6,14 @@ use serde::de::IgnoredAny;
 /// One JSON document of the input.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Document<'a> {
-    /// The line on which it begins.
+    /// Number of the input line on which the document begins.
     pub line: u64,
-    /// Its text. The only document of an input keeps the white space around it.
+    /// The document's JSON text. If it is the only one, surrounding white space is kept.
     pub text: &'a str,
 }
 
-/// Returns the documents of `content`, whose first line has the number `first_line`.
-///
-/// # Errors
-/// A sentence that names the line that is not JSON.
+/// Splits `content` into JSON documents, numbering lines from `first_line`. The error names the
+/// invalid line.
 pub fn split(content: &[u8], first_line: u64) -> Result<Vec<Document<'_>>, String> {
     let content = content.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(content);
     let text = std::str::from_utf8(content).map_err(|error| {

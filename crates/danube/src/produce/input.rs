@@ -1,7 +1,6 @@
-//! What is published: a text or a file, once or many times, or the lines of standard input.
+//! Input of `danube produce`: a text, a file, or the lines of stdin.
 //!
-//! Law: a text or file is encoded whole before the first message of it is sent. Of standard input no more
-//! is held than a few buffers and a line, however long it is.
+//! A text or file is fully encoded before anything is sent. Stdin is streamed with bounded memory.
 
 use super::documents;
 use crate::failure::Failure;
@@ -12,14 +11,14 @@ use std::io::{BufRead, BufReader, IsTerminal, Read};
 use std::path::PathBuf;
 use tokio::sync::mpsc;
 
-/// Bytes of standard input that are read at a time.
+/// Size of the stdin read buffer, in bytes.
 const BUFFER_LEN: usize = 64 << 10;
-/// Pieces that wait for being published; each has the lines of one buffer.
+/// Maximum number of line batches queued for publishing.
 const PIECES_MAX: usize = 4;
-/// The longest line; no topic takes a message of this size.
+/// Maximum line length in bytes; larger than any topic's message size limit.
 const LINE_LEN_MAX: u64 = 64 << 20;
 
-/// What a message carries. Without any of these it is a line of standard input.
+/// Flags that give the payload. Without them, each line of stdin is a message.
 #[derive(Debug, clap::Args)]
 #[group(id = "content", multiple = false)]
 pub struct Content {
@@ -33,28 +32,27 @@ pub struct Content {
     file: Option<PathBuf>,
 }
 
-/// Lines that go on together, each with its number.
+/// A batch of input lines, each with its line number.
 type Piece = VecDeque<(u64, Bytes)>;
 
-/// Payloads, one after another.
+/// The sequence of payloads to publish.
 #[derive(Debug)]
 pub enum Input {
-    /// The same ones again and again.
+    /// Payloads from `--message` or `--file`, repeated `count` times.
     Given {
-        /// What one round has; never empty.
+        /// The payloads of one repetition; never empty.
         payloads: Vec<Bytes>,
-        /// Rounds.
         count: u64,
-        /// How many were taken, over all rounds.
+        /// Number of payloads returned so far, over all repetitions.
         taken: u64,
     },
-    /// Standard input.
+    /// Payloads read line by line from stdin.
     Lines {
-        /// What was read and not published.
+        /// Remaining lines of the current batch.
         piece: Piece,
-        /// What comes after it.
+        /// Further batches from the reader thread.
         pieces: mpsc::Receiver<std::io::Result<Piece>>,
-        /// What turns a line into a payload.
+        /// Encodes or validates each line, if a schema is used.
         codec: Option<Codec>,
         /// Payloads of the last line that were not taken yet.
         ready: VecDeque<Bytes>,
@@ -62,10 +60,8 @@ pub enum Input {
 }
 
 impl Input {
-    /// Reads what was given, to be published `count` times; or waits for the first line.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) when there is nothing to send.
+    /// Loads the text or file, to be published `count` times, or waits for the first line of stdin.
+    /// Empty input is a usage error.
     pub async fn open(content: &Content, count: u64) -> Result<Input, Failure> {
         let given = match (&content.message, &content.file) {
             (Some(text), _) => Bytes::from(text.clone()),
@@ -80,10 +76,7 @@ impl Input {
         Ok(Input::Given { payloads: vec![given], count, taken: 0 })
     }
 
-    /// The same, from JSON to what the schema says: a text or file at once, lines as they come.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) when a text or file does not fit, and where.
+    /// Applies a schema: a text or file is encoded now, and stdin lines as they arrive.
     pub fn encoded(self, by: &Codec) -> Result<Input, Failure> {
         Ok(match self {
             Input::Given { payloads, count, taken } => {
@@ -100,7 +93,7 @@ impl Input {
             tell!("each line is a message; Ctrl-D ends");
         }
         let (outgoing, mut pieces) = mpsc::channel(PIECES_MAX);
-        // A thread of its own, which may wait for a line for ever and does not keep the process.
+        // A detached thread, so that a blocked read does not delay process exit.
         let stdin = BufReader::with_capacity(BUFFER_LEN, std::io::stdin());
         std::thread::spawn(move || read(stdin, &outgoing));
         let first = pieces.recv().await.transpose().map_err(|error| unreadable(&error))?;
@@ -113,7 +106,7 @@ impl Input {
         }
     }
 
-    /// How many messages there are, where that is known.
+    /// Returns the total number of messages, or `None` for stdin.
     pub fn total(&self) -> Option<u64> {
         match self {
             Input::Given { payloads, count, .. } => {
@@ -123,10 +116,8 @@ impl Input {
         }
     }
 
-    /// The next payload; `None` after the last. Nothing is lost when this is not waited for.
-    ///
-    /// # Errors
-    /// A line does not fit the schema, or standard input cannot be read.
+    /// Returns the next payload, or `None` at the end. Cancel safe. Fails on a read error or a
+    /// schema mismatch.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let total = self.total();
         match self {
@@ -158,8 +149,8 @@ fn unreadable(error: &std::io::Error) -> Failure {
     Failure::refused(format!("standard input cannot be read: {error}"))
 }
 
-/// Reads lines until there are no more or nobody wants them. Those that are there already go on together;
-/// nothing waits for a line that is not.
+/// Reads lines until EOF or until the receiver closes. Lines that are already buffered are sent as
+/// one batch, without waiting for more.
 fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result<Piece>>) {
     let mut piece = Piece::new();
     for number in 1.. {
@@ -181,7 +172,7 @@ fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result
         }
         let is_more_there = input.buffer().contains(&b'\n');
         if !piece.is_empty() && !is_more_there {
-            // Nobody wants more of it once publishing has failed.
+            // The receiver is dropped when publishing fails.
             if outgoing.blocking_send(Ok(std::mem::take(&mut piece))).is_err() {
                 return;
             }

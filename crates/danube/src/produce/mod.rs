@@ -1,8 +1,7 @@
-//! `danube produce`, which `danube ctl produce` is too: publishes a text or a file to a topic, once or many
-//! times, or each line of standard input.
+//! `danube produce` and `danube ctl produce`: publish a text, a file or the lines of stdin.
 //!
-//! Each acknowledged message is a line on stdout; the summary goes to stderr. Flags are those that
-//! people know from the product's documentation and from its earlier client tool.
+//! Each acknowledged message prints a line on stdout, and the summary goes to stderr. The flags
+//! follow the upstream Danube project's CLI.
 
 mod documents;
 mod input;
@@ -22,12 +21,12 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// Pause between two messages of a text or a file when nobody says.
+/// Default `--interval` between messages from `--message` or `--file`.
 const INTERVAL_DEFAULT: Duration = Duration::from_millis(500);
-/// Messages under way that have no line yet, where there is no pause between them.
+/// Maximum number of unacknowledged messages when there is no interval between them.
 const UNDER_WAY_MAX: usize = 10_000;
 
-/// From this many messages on, a bar shows how far it is.
+/// A progress bar is shown for more messages than this.
 const PROGRESS_COUNT_MIN: u64 = 100;
 
 /// Publish messages to a topic
@@ -35,10 +34,10 @@ const PROGRESS_COUNT_MIN: u64 = 100;
 pub struct Arguments {
     #[command(flatten)]
     pub broker: Broker,
-    /// The producer's name; the same name again is the same producer
+    /// The producer's name; reusing a name resumes that producer
     #[arg(short = 'n', long, value_name = "NAME", default_value = "danube_producer")]
     producer_name: String,
-    /// The topic, made if it does not exist
+    /// The topic, created if it does not exist
     #[arg(short, long, value_name = "TOPIC", default_value = "/default/test_topic")]
     topic: String,
     #[command(flatten)]
@@ -48,30 +47,30 @@ pub struct Arguments {
     /// Attributes, such as `source=app-1,priority=high`
     #[arg(short, long, value_name = "KEY=VALUE,…", value_parser = parse_attributes)]
     attributes: Option<BTreeMap<String, String>>,
-    /// The routing key: messages of one key stay together and in order
+    /// The routing key: messages with the same key go to one partition, in order
     #[arg(short, long, value_name = "KEY")]
     key: Option<String>,
     /// How many partitions to publish to [default: those of the topic]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     partitions: Option<u32>,
-    /// How often to publish the text or file [default: once]
+    /// How many times to publish the text or file [default: once]
     #[arg(short, long, value_name = "N", requires = "content", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Pause between two messages, in milliseconds [default: 500; none for standard input]
     #[arg(short, long, value_name = "MS")]
     interval: Option<u64>,
-    /// Make the topic a reliable one if it does not exist: messages survive a crash
+    /// If the topic does not exist, create it as reliable: messages survive a crash
     #[arg(short, long)]
     reliable: bool,
-    /// How to print what became of each message
+    /// How to print the acknowledgement of each message
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
     output: Format,
-    /// The protocol to speak
+    /// Client protocol
     #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
     wire: Wire,
 }
 
-/// `k=v,k=v` or `k:v,k:v`: a key ends at the first of either, and a value may contain both.
+/// Parses `k=v,k=v` or `k:v,k:v`. A key ends at the first `=` or `:`; a value may contain both.
 fn parse_attributes(text: &str) -> Result<BTreeMap<String, String>, String> {
     let pairs = text.split(',').filter(|pair| !pair.trim().is_empty());
     pairs
@@ -84,10 +83,8 @@ fn parse_attributes(text: &str) -> Result<BTreeMap<String, String>, String> {
         .collect()
 }
 
-/// Publishes, until all messages are acknowledged or one is refused.
-///
-/// # Errors
-/// Why a message was refused; [`Exit::Partial`] when others were acknowledged before.
+/// Publishes until all messages are acknowledged or one is rejected. A failure after some were
+/// acknowledged exits with [`Exit::Partial`].
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let broker = arguments.broker.target()?;
     let topic = TopicName::parse(&arguments.topic)?;
@@ -122,16 +119,17 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     publisher.close().await
 }
 
-/// What was published.
+/// Running totals for the summary line.
 #[derive(Debug, Default)]
 struct Total {
-    /// Messages that are acknowledged.
+    /// Number of acknowledged messages.
     count: u64,
-    /// Bytes of all payloads that were taken.
+    /// Payload bytes sent, acknowledged or not.
     bytes: u64,
 }
 
-/// Publishes all of the input. With a pause between messages each is answered before the next one goes.
+/// Publishes the whole input. With an interval, each message is acknowledged before the next is
+/// sent.
 async fn publish(
     arguments: &Arguments,
     input: &mut Input,
@@ -150,8 +148,8 @@ async fn publish(
     loop {
         let next = async {
             let payload = input.next().await;
-            // The payload is safe meanwhile: with a pause there is no answer to wait for beside it. And no
-            // time at all would still be a millisecond.
+            // Sleeping cannot lose the payload: with an interval, no ack is pending to cancel this
+            // branch. A zero sleep is skipped because it would still take a millisecond.
             if !pause.is_zero() && matches!(payload, Ok(Some(_))) {
                 tokio::time::sleep_until(due).await;
             }
@@ -169,7 +167,7 @@ async fn publish(
             }
             payload = next, if !is_over && publisher.under_way() < under_way_max => match payload {
                 Ok(None) => is_over = true,
-                // What was sent before it is answered first.
+                // Wait for the acks of earlier messages before reporting the error.
                 Err(failure) => (is_over, ended) = (true, Err(failure)),
                 Ok(Some(payload)) => {
                     sent.bytes += payload.len() as u64;
@@ -184,7 +182,7 @@ async fn publish(
     ended
 }
 
-/// Some were sent before this one failed, and a script wants to know.
+/// Turns `failure` into a partial failure if some messages were already published.
 fn after(sent: u64, total: Option<u64>, failure: Failure) -> Failure {
     if sent == 0 || failure.exit == Exit::PipeClosed {
         return failure;
@@ -197,12 +195,12 @@ fn after(sent: u64, total: Option<u64>, failure: Failure) -> Failure {
     Failure { exit: Exit::Partial, message, ..failure }
 }
 
-/// `1 message`, `2 messages`.
+/// Formats a count with its noun: `1 message`, `2 messages`.
 pub fn plural(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// A bar on stderr; hidden for a few messages and where nobody watches.
+/// Creates a progress bar, hidden for short runs and when stderr is not a terminal.
 fn progress_bar(total: Option<u64>) -> ProgressBar {
     let is_long = total.is_some_and(|total| total > PROGRESS_COUNT_MIN);
     let target = match is_long && std::io::stderr().is_terminal() {

@@ -1,6 +1,4 @@
-//! A producer on either wire, with messages under way.
-//!
-//! Law: each message has a receipt when it is acknowledged, in the order in which they were sent.
+//! A producer for either client protocol that reports acknowledgements in send order.
 
 use super::Arguments;
 use crate::channel::Target;
@@ -14,13 +12,13 @@ use serde::Serialize;
 use std::collections::VecDeque;
 use std::fmt::{self, Display, Formatter};
 
-/// What is told of a message that was acknowledged.
+/// The output record of one acknowledged message.
 #[derive(Debug, Serialize)]
 pub struct Sent {
     topic: String,
-    /// Which one of this command it was, counted from 1.
+    /// Sequence number of the message within this command, starting at 1.
     request: u64,
-    /// The compatible wire does not say it.
+    /// The message's offset; the compatible API does not return one.
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<u64>,
 }
@@ -32,31 +30,26 @@ impl Display for Sent {
     }
 }
 
-/// A producer on either wire.
+/// A producer on the native protocol or the compatible API.
 pub enum Publisher {
-    /// Over `danube.stream.v1`.
+    /// Pipelines messages over the native protocol.
     Native {
-        /// The producer.
         producer: danube_sdk::Producer,
-        /// Sent and not known to be answered, oldest first.
+        /// Receipts of messages awaiting acknowledgement, oldest first.
         under_way: VecDeque<Receipt>,
-        /// How many were answered.
+        /// Number of messages acknowledged so far.
         answered: u64,
     },
-    /// As the published clients do it: one at a time.
+    /// Sends one message at a time over the compatible API.
     Compatible {
-        /// The producer.
         producer: compat::Producer,
-        /// Answered and not told.
+        /// Acknowledged messages not yet returned to the caller.
         told: Vec<Sent>,
     },
 }
 
 impl Publisher {
-    /// Attaches as the flags say, and makes the topic if it does not exist.
-    ///
-    /// # Errors
-    /// Why nothing can be published.
+    /// Opens a producer as the flags specify, creating the topic if needed.
     pub async fn open(
         arguments: &Arguments,
         broker: &Target,
@@ -87,7 +80,7 @@ impl Publisher {
             None => builder,
         };
         let builder = match schema {
-            // The input has checked each payload, and can name its line.
+            // Payloads were validated on input, where errors can name the line.
             Some(tag) => builder
                 .schema(SchemaChoice::version(tag.subject, tag.version))
                 .validate_payloads(false),
@@ -100,7 +93,7 @@ impl Publisher {
         Ok(Publisher::Native { producer, under_way: VecDeque::new(), answered: 0 })
     }
 
-    /// How many messages were sent and are not told of.
+    /// Returns the number of sent messages whose acknowledgement has not been returned yet.
     pub fn under_way(&self) -> usize {
         match self {
             Publisher::Native { under_way, .. } => under_way.len(),
@@ -108,10 +101,6 @@ impl Publisher {
         }
     }
 
-    /// Sends a message.
-    ///
-    /// # Errors
-    /// Why it is not taken.
     pub async fn send(&mut self, message: compat::Message) -> Result<(), Failure> {
         match self {
             Publisher::Compatible { producer, told } => {
@@ -131,11 +120,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Waits for an answer, and tells of all messages that are answered by then. Nothing is lost when this is
-    /// not waited for.
-    ///
-    /// # Errors
-    /// Why the oldest message that was not told of was refused.
+    /// Waits for the oldest pending acknowledgement and returns all that are ready. Cancel safe.
+    /// Fails if the oldest message was rejected.
     pub async fn answered(&mut self) -> Result<Vec<Sent>, Failure> {
         let (producer, under_way, answered) = match self {
             Publisher::Compatible { told, .. } => return Ok(std::mem::take(told)),
@@ -147,7 +133,7 @@ impl Publisher {
                 true => oldest.await,
                 false => match oldest.now_or_never() {
                     Some(Ok(sent)) => Ok(sent),
-                    // A refusal is told in its turn.
+                    // The next call reports a rejection, after the earlier acks are printed.
                     _ => break,
                 },
             };
@@ -163,7 +149,6 @@ impl Publisher {
         Ok(told)
     }
 
-    /// How many partitions it publishes to.
     pub fn partition_count(&self) -> usize {
         match self {
             Publisher::Native { producer, .. } => producer.partition_count(),
@@ -171,10 +156,7 @@ impl Publisher {
         }
     }
 
-    /// Lets the broker know that it is gone.
-    ///
-    /// # Errors
-    /// What the broker said; everything is answered already.
+    /// Closes the producer. Call it after all messages are acknowledged.
     pub async fn close(self) -> Result<(), Failure> {
         match self {
             Publisher::Native { producer, .. } => producer

@@ -1,9 +1,9 @@
-//! What a broker in mode `auto-tls` makes by itself, and where: `docs/formats/tls.md`.
+//! Generates the certificates, keys and admin token of mode `auto-tls`; see `docs/formats/tls.md`.
 //!
-//! Everything follows from the cluster's secret. Files are outputs, for clients and people, and made anew
-//! at a start that finds them missing, old or of another secret.
+//! Everything derives from the cluster secret. Files that are missing, about to expire or from
+//! another secret are regenerated at startup.
 //!
-//! Law: a secret that was there is never replaced by a made one.
+//! Invariant: an existing secret is never replaced by a generated one.
 
 use super::files::{self, For};
 use crate::failure::Failure;
@@ -17,35 +17,35 @@ use std::path::PathBuf;
 use zeroize::Zeroizing;
 
 const DAY_MS: u64 = 86_400_000;
-/// What has less time left is made anew.
+/// The broker certificate and admin token are renewed when less validity than this remains.
 pub const LEFT_MS: u64 = 30 * DAY_MS;
-/// The same of the authority's certificate, which must outlive those of brokers.
+/// The CA certificate is renewed when less validity than this remains; it must outlive broker
+/// certificates.
 const AUTHORITY_LEFT_MS: u64 = 400 * DAY_MS;
-/// How long the first administrator's token is good.
+/// Lifetime of the bootstrap admin's token.
 const TOKEN_MS: u64 = 365 * DAY_MS;
 
-/// Whose token every start has ready.
+/// Returns the name of the bootstrap admin, for whom startup writes a token.
 pub fn first_admin() -> PrincipalName {
     PrincipalName::parse("bootstrap-admin").expect("a name")
 }
 
-/// Where the files are, and under which names this broker is reached.
+/// The `auto-tls` directory and the host names for the broker's certificate.
 #[derive(Debug)]
 pub struct Home {
     dir: PathBuf,
     names: Vec<ServerName<'static>>,
 }
 
-/// Makes the broker's certificate.
+/// Issues the broker's certificate from the cluster's CA.
 #[derive(Debug)]
 pub struct Maker {
-    /// Where it puts it.
     pub home: Home,
     authority: Authority,
 }
 
 impl Home {
-    /// That of a broker with these options, which has `more` names.
+    /// Collects the broker's host names and addresses from `options`, plus the names in `more`.
     pub fn of(options: &BrokerOptions, more: &[String]) -> Home {
         let advertised = options
             .advertised_addr
@@ -56,7 +56,7 @@ impl Home {
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let named =
             ["localhost".to_owned(), machine].into_iter().chain(advertised).chain(more.to_vec());
-        // A machine may be called what no certificate can have; nobody connects to that.
+        // Skip host names that are not valid in a certificate.
         let named = named.filter_map(|name| ServerName::try_from(name).ok());
         let raft_addr = options.cluster.as_ref().map(|cluster| cluster.raft_addr);
         let bound = [options.broker_addr, options.http_addr].into_iter().chain(raft_addr);
@@ -74,31 +74,28 @@ impl Home {
         Home { dir: options.data_dir.join("tls"), names }
     }
 
-    /// The certificate that clients need.
+    /// Returns the path of the CA certificate, which clients need.
     pub fn authority(&self) -> PathBuf {
         self.dir.join("ca.pem")
     }
 
-    /// The certificate of this broker.
+    /// Returns the path of the broker's certificate.
     pub fn certificate(&self) -> PathBuf {
         self.dir.join("cert.pem")
     }
 
-    /// Its key.
+    /// Returns the path of the broker's private key.
     pub fn key(&self) -> PathBuf {
         self.dir.join("key.pem")
     }
 
-    /// The first administrator's token.
+    /// Returns the path of the bootstrap admin's token.
     pub fn token(&self) -> PathBuf {
         self.dir.join("bootstrap_admin.token")
     }
 
-    /// Makes what is not there or no longer good.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) for a secret that cannot be used, and where one is
-    /// missing that was there; [`Exit::Refused`](crate::failure::Exit::Refused) for a file.
+    /// Creates or renews the TLS files and the admin token. Fails if the cluster secret is invalid,
+    /// or is missing although a CA certificate exists.
     pub fn open(self, given: Option<&str>, now: WallMs) -> Result<(TokenKey, Maker), Failure> {
         std::fs::create_dir_all(&self.dir).map_err(|error| {
             Failure::refused(format!("cannot make {}: {error}", self.dir.display()))
@@ -137,7 +134,7 @@ impl Home {
         Ok((tokens, maker))
     }
 
-    /// The cluster's secret: as given, else as kept, else a new one.
+    /// Returns the configured cluster secret, else the stored one, else a newly generated one.
     fn secret(&self, given: Option<&str>) -> Result<ClusterSecret, Failure> {
         let path = self.dir.join("cluster_ca.secret");
         let read = |text: &str, source: &str| {
@@ -169,10 +166,8 @@ impl Home {
 }
 
 impl Maker {
-    /// Makes the broker's certificate anew if clients would refuse it soon, or under one of its names.
-    ///
-    /// # Errors
-    /// [`Exit::Refused`](crate::failure::Exit::Refused) for a file.
+    /// Reissues the broker's certificate if it is invalid, expires soon or lacks one of the
+    /// broker's names.
     pub fn make_certificate(&self, now: WallMs) -> Result<(), Failure> {
         let Maker { home, authority } = self;
         let (certificate, key) = (home.certificate(), home.key());

@@ -1,6 +1,6 @@
-//! Files of secrets and certificates.
+//! Reads and writes secret and certificate files.
 //!
-//! Law: a file is written whole or not at all, and nobody but its owner can read a secret at any moment.
+//! Invariant: writes are atomic, and a secret is never readable by anyone but its owner.
 
 use crate::failure::Failure;
 use std::fs::{File, OpenOptions};
@@ -8,19 +8,14 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Who may read a file.
+/// Unix permissions of a written file.
 #[derive(Debug, Clone, Copy)]
 pub enum For {
-    /// Its owner.
     Owner = 0o600,
-    /// Whoever can reach it.
     Everybody = 0o644,
 }
 
-/// A file that somebody gave.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage), naming the file.
+/// Reads a file named by the operator; failure is a usage error.
 pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     std::fs::read(path).map_err(|error| {
         Failure::usage(format!("cannot read {}: {error}", path.display()))
@@ -28,10 +23,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     })
 }
 
-/// A file that may not be there.
-///
-/// # Errors
-/// [`Exit::Refused`](crate::failure::Exit::Refused), naming the file, when it is there and cannot be read.
+/// Reads a file, returning `None` if it does not exist.
 pub fn find(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     match std::fs::read(path) {
         Ok(content) => Ok(Some(content)),
@@ -40,10 +32,7 @@ pub fn find(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     }
 }
 
-/// Replaces a file, by way of one beside it.
-///
-/// # Errors
-/// [`Exit::Refused`](crate::failure::Exit::Refused), naming the file; it is as it was.
+/// Replaces a file atomically through a temporary file. On error the old content remains.
 pub fn write(path: &Path, content: &str, readers: For) -> Result<(), Failure> {
     replace(path, content.as_bytes(), readers)
         .map_err(|error| Failure::refused(format!("cannot write {}: {error}", path.display())))
@@ -51,7 +40,7 @@ pub fn write(path: &Path, content: &str, readers: For) -> Result<(), Failure> {
 
 fn replace(path: &Path, content: &[u8], readers: For) -> io::Result<()> {
     let beside = path.with_added_extension("new");
-    // One that a crash left may be readable by others.
+    // A temporary file left by a crash may have wider permissions.
     match std::fs::remove_file(&beside) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}

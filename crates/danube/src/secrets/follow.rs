@@ -1,8 +1,5 @@
-//! Certificates that change while the broker runs.
-//!
-//! Its files are looked at every few seconds, and at once on SIGHUP.
-//!
-//! Law: what cannot be shown replaces nothing.
+//! Reloads the TLS certificate every few seconds and on SIGHUP. An invalid certificate never
+//! replaces the one in use.
 
 use super::auto::{LEFT_MS, Maker};
 use super::{files, now};
@@ -16,27 +13,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::Signal;
 
-/// Time between two looks.
+/// Interval between checks of the certificate files.
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// The files of a certificate, and what shows it.
+/// Watches the certificate and key files and updates the TLS server when they change.
 #[derive(Debug)]
 pub struct Follow {
     certificate: PathBuf,
     key: PathBuf,
-    /// What was found there last.
+    /// Contents of the certificate and key files at the last check.
     seen: [Option<Vec<u8>>; 2],
     tls: TlsServer,
-    /// Who makes the next before this one expires, if nobody gives it.
+    /// Renews the certificate before it expires; set only in mode `auto-tls`.
     maker: Option<Maker>,
     hangups: Signal,
 }
 
 impl Follow {
-    /// Reads the certificate that is shown first.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage), naming the file that cannot be used.
+    /// Loads the initial certificate. The error names the unusable file.
     pub fn new(
         certificate: PathBuf,
         key: PathBuf,
@@ -51,12 +45,13 @@ impl Follow {
         Ok(Follow { certificate, key, seen: [Some(pem), Some(key_pem)], tls, maker, hangups })
     }
 
-    /// What shows it.
+    /// Returns the TLS server that presents the current certificate.
     pub fn tls(&self) -> TlsServer {
         self.tls.clone()
     }
 
-    /// The command by which the first administrator gets in at `address`, if the broker made a token.
+    /// Returns a sample `danube ctl` command that uses the bootstrap admin's token, in mode
+    /// `auto-tls`.
     pub fn first_command(&self, mut address: SocketAddr) -> Option<String> {
         let home = &self.maker.as_ref()?.home;
         if address.ip().is_unspecified() {
@@ -69,7 +64,7 @@ impl Follow {
         ))
     }
 
-    /// Looks from now on, for as long as the broker runs.
+    /// Runs the reload loop for the life of the broker.
     pub async fn run(mut self) {
         loop {
             tokio::select! {
@@ -87,7 +82,7 @@ impl Follow {
         }
     }
 
-    /// Shows what the files have, if that is new and can be shown.
+    /// Renews the certificate if due, then installs it if the files changed and are valid.
     fn look(&mut self, now: WallMs) {
         if self.tls.shown().expires_at().0 < now.0 + LEFT_MS
             && let Some(maker) = &self.maker

@@ -1,9 +1,8 @@
-//! What a broker needs to know before it lets anybody in: its certificate, and what tokens are signed with.
+//! Loads or generates the broker's TLS certificate and token signing secret, and reloads the
+//! certificate when it changes.
 //!
-//! The configuration says where that comes from; it is read here, or made ([`auto`]), and read again when it
-//! changes ([`follow`]). `danube_keys` does the cryptography.
-//!
-//! Law: a secret that is missing or wrong ends the start; there is no way back to an open broker.
+//! Invariant: a missing or invalid secret fails startup; the broker never falls back to no
+//! authentication.
 
 mod auto;
 mod files;
@@ -19,11 +18,8 @@ use danube_keys::TokenKey;
 use std::time::SystemTime;
 use zeroize::Zeroizing;
 
-/// Reads or makes what `auth` asks for, and puts it into the options of the broker.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage) for a given file that cannot be used,
-/// [`Exit::Refused`](crate::failure::Exit::Refused) where none can be written.
+/// Loads or generates the credentials for `auth` and stores them in `options`. Returns the
+/// certificate reloader if TLS is on.
 pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<Follow>, Failure> {
     let (follow, tokens, super_admins, authority) = match auth {
         Auth::None { insecure } => {

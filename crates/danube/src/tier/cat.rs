@@ -1,4 +1,4 @@
-//! `danube tier cat`: messages of a topic as lines of JSON.
+//! `danube tier cat`: prints a topic's messages from an object store as JSON lines.
 
 use super::copy::Source;
 use crate::failure::Failure;
@@ -10,7 +10,7 @@ use danube_wire::record::Record;
 use serde_json::json;
 use std::sync::mpsc::sync_channel;
 
-/// What is read at once.
+/// Size limit of one read from the log.
 const LIMIT: ReadLimit = ReadLimit { records_max: 1000, bytes_max: 1 << 20 };
 
 #[derive(Debug, clap::Args)]

@@ -1,4 +1,4 @@
-//! A copy of a log in a temporary directory, for commands that read it.
+//! Restores a log from an object store into a temporary directory for inspection.
 
 use super::At;
 use crate::failure::Failure;
@@ -15,12 +15,13 @@ use tempfile::TempDir;
 pub(super) struct Source {
     #[command(flatten)]
     at: At,
-    /// Where there is room for all of it meanwhile [default: where temporary files are]
+    /// Directory with enough space for a temporary copy of the log [default: where temporary files
+    /// are]
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
 }
 
-/// What was copied; gone with this.
+/// A restored copy of a log, deleted on drop.
 pub(super) struct Copy {
     pub dir: TempDir,
     pub catalog: Catalog,
@@ -50,7 +51,7 @@ impl Source {
 }
 
 impl Copy {
-    /// The copy, opened.
+    /// Opens the restored copy as a local log.
     pub(super) fn open(&self) -> Result<Store, Failure> {
         let start = Incarnation(self.last_start.0.saturating_add(1));
         Store::open(StoreOptions::new(self.dir.path(), start), &mut |_| {})

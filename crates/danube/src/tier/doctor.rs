@@ -1,6 +1,5 @@
-//! `danube tier doctor`.
-//!
-//! Law: exit code 0 says that the store can be trusted with a log, 1 that it cannot, or that it gave no answer.
+//! `danube tier doctor`: checks that an object store supports what the log needs. Exits with 1 if
+//! it does not or is unreachable.
 
 use super::At;
 use crate::failure::Failure;
@@ -13,7 +12,7 @@ use serde_json::json;
 pub(super) struct Doctor {
     #[command(flatten)]
     at: At,
-    /// How to print what was found
+    /// How to print the report
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
     output: Format,
 }

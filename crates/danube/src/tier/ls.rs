@@ -1,4 +1,4 @@
-//! `danube tier ls`.
+//! `danube tier ls`: lists the log generations in an object store.
 
 use super::At;
 use crate::failure::Failure;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 pub(super) struct Ls {
     #[command(flatten)]
     at: At,
-    /// How to print what was found
+    /// How to print the listing
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
     output: Format,
 }
@@ -23,7 +23,8 @@ impl Ls {
         let found = survey(&store).await.map_err(|error| {
             Failure::refused(format!("{place} does not say what it has: {error}"))
         })?;
-        // A cluster has none at its root, and who looks for it after a loss is not to think that all is gone.
+        // A cluster has no log at its root. List the per-broker prefixes, so that the data does not
+        // look lost.
         let below = danube_tier::prefixes(&store).await.unwrap_or_default();
         let brokers = below.iter().filter(|name| name.starts_with("broker-"));
         let brokers: Vec<String> = brokers.map(|name| format!("{place}/{name}")).collect();

@@ -1,6 +1,5 @@
-//! `danube tier`: the log's second home, looked at without a broker.
-//!
-//! Law: nothing here changes what a store has, and whoever writes to it is not disturbed.
+//! `danube tier`: inspects a log in an object store without a broker. It never modifies the log or
+//! disturbs its writer.
 
 mod cat;
 mod copy;
@@ -12,7 +11,7 @@ use crate::failure::Failure;
 use danube_ops::secret::SecretOption;
 use danube_tier::Place;
 
-/// Look at what a store has of a log, without a broker
+/// Inspect a log in an object store, without a broker
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
@@ -21,23 +20,23 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Print the logs that are there, and from when on they can be restored
+    /// List the stored logs and the earliest restore point
     Ls(ls::Ls),
     /// Print the messages of a topic
     Cat(cat::Cat),
-    /// Restore everything into a temporary directory, and check all of it
+    /// Restore the log into a temporary directory and check its integrity
     Verify(verify::Verify),
-    /// Try whether a store does what a log needs; nothing is left behind
+    /// Check that an object store supports what the log needs; removes its test objects
     Doctor(doctor::Doctor),
 }
 
-/// Where the store is.
+/// Arguments that locate an object store.
 #[derive(Debug, clap::Args)]
 struct At {
     /// s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or file:///mnt/shared
     #[arg(value_name = "URL")]
     url: String,
-    /// How to get in, such as endpoint=http://127.0.0.1:9000
+    /// Object store option, such as endpoint=http://127.0.0.1:9000
     #[arg(long = "store-option", value_name = "NAME=VALUE")]
     options: Vec<SecretOption>,
 }
@@ -48,17 +47,13 @@ impl At {
     }
 }
 
-/// Returns the store at `url`, with its `--store-option` values.
+/// Parses the object store location `url` with its `--store-option` values.
 pub(crate) fn place(url: &str, options: &[SecretOption]) -> Result<Place, Failure> {
     let options = SecretOption::expose_all(options)?.into_iter().map(|pair| (pair.key, pair.value));
     Place::parse(url, options.collect()).map_err(|error| Failure::usage(error.to_string()))
 }
 
-/// Does what is asked.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage) for a place that cannot be,
-/// [`Exit::Refused`](crate::failure::Exit::Refused) for a store that does not answer, or has not what it should have.
+/// Runs a `danube tier` subcommand.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     match arguments.verb {
         Verb::Ls(verb) => verb.run().await,

@@ -1,6 +1,5 @@
-//! `danube tier verify`: a restore, tried.
-//!
-//! Law: exit code 0 says that another machine could go on with everything that is there.
+//! `danube tier verify`: performs a trial restore. Exit code 0 means that the whole log can be
+//! restored.
 
 use super::copy::Source;
 use crate::failure::Failure;
