@@ -1,6 +1,5 @@
-//! The check of a new schema against every existing version.
-//!
-//! Law: the same arguments give the same verdict, so the dry check and registering agree.
+//! Checks a new schema for compatibility with the existing versions of its subject. The check is
+//! deterministic, so a dry run and a registration agree.
 
 use crate::limits::CHECK_WORK_MAX;
 use crate::schema::Schema;
@@ -16,8 +15,8 @@ fn directions(mode: Compatibility) -> &'static [Direction] {
     }
 }
 
-/// Says whether `new` may follow the existing versions of its subject under `mode`, and if not,
-/// everything that stands in the way. The order of `existing` is that of the verdict.
+/// Checks whether `new` is compatible under `mode` with the `existing` versions of its subject. The
+/// verdict lists the incompatibilities in the order of `existing`.
 pub fn check(
     mode: Compatibility,
     levels: Levels,
@@ -35,7 +34,8 @@ pub fn check(
             old.compare(new, levels, &mut findings);
         }
     }
-    // A break that is the same in both directions (most of Protobuf's) is told once.
+    // Report an incompatibility once if it is identical in both directions, as most Protobuf ones
+    // are.
     let mut told: Vec<crate::verdict::Break> = Vec::with_capacity(verdict.breaks.len());
     let same = |a: &crate::verdict::Break, b: &crate::verdict::Break| {
         (a.version, &a.path, &a.rule, &a.old, &a.new)

@@ -1,21 +1,21 @@
-//! What can be wrong with a definition and with a payload, in words a person can act on.
+//! Errors for invalid schema definitions and for payloads that do not match their schema.
 
 use danube_core::Fault;
 use danube_core::schema::SchemaType;
 use std::fmt;
 use thiserror::Error;
 
-/// Most characters of a value that a message quotes.
+/// Maximum number of characters of a value quoted in an error message.
 const EXCERPT_LEN_MAX: usize = 100;
-/// Most characters of a path or a sentence in an error or a verdict.
+/// Maximum number of characters of a path or explanation in an error or compatibility verdict.
 const TEXT_LEN_MAX: usize = 2_000;
 
-/// Returns the beginning of a value for a message.
+/// Shortens a value for quoting in an error message.
 pub(crate) fn excerpt(text: &str) -> String {
     cut(text, EXCERPT_LEN_MAX).unwrap_or_else(|| text.to_owned())
 }
 
-/// Bounds a text that quotes parts of a definition.
+/// Limits the length of error text that quotes parts of a definition.
 pub(crate) fn truncate(text: String) -> String {
     cut(&text, TEXT_LEN_MAX).unwrap_or(text)
 }
@@ -24,51 +24,46 @@ fn cut(text: &str, len_max: usize) -> Option<String> {
     text.char_indices().nth(len_max).map(|(end, _)| format!("{}…", &text[..end]))
 }
 
-/// Why a definition was refused.
+/// The reason a schema definition was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum SchemaError {
-    /// The text is not in the language that the type names.
+    /// The definition has a syntax error for its schema type.
     #[error("{kind} definition does not parse: {why}")]
     Syntax {
-        /// The language.
         kind: SchemaType,
-        /// Where and why.
+        /// Location and description of the syntax error.
         why: String,
     },
-    /// The text parses, but says something that the language forbids.
+    /// The definition parses, but breaks a rule of its schema language.
     #[error("{kind} definition is not valid at `{path}`: {why}")]
     Invalid {
-        /// The language.
         kind: SchemaType,
-        /// Field path or JSON pointer.
+        /// Field path or JSON pointer of the invalid element.
         path: String,
-        /// Why, and what would be right.
+        /// The rule that is broken and how to fix it.
         why: String,
     },
-    /// It refers to something that neither it nor the registry has.
+    /// The definition refers to a name that is defined neither in it nor in the schema registry.
     #[error(
         "{kind} definition refers to `{name}` at `{path}`, which is neither in the definition nor in the \
          registry; register it first (nothing is ever fetched from elsewhere)"
     )]
     UnknownReference {
-        /// The language.
         kind: SchemaType,
-        /// Where.
+        /// Location of the reference in the definition.
         path: String,
-        /// What it asked for.
+        /// The name that could not be resolved.
         name: String,
     },
-    /// One of the fixed bounds is passed.
+    /// The definition exceeds a fixed size or complexity limit.
     #[error("{kind} definition is too large: {what} is {got}, the limit is {max}")]
     TooLarge {
-        /// The language.
         kind: SchemaType,
-        /// Which bound.
+        /// Description of the limited quantity, such as "its number of types".
         what: &'static str,
-        /// How much it is (at least).
+        /// The size reached when parsing stopped; the full size may be larger.
         got: usize,
-        /// How much it may be.
         max: usize,
     },
 }
@@ -88,18 +83,18 @@ impl SchemaError {
 }
 
 impl From<SchemaError> for Fault {
-    /// Whoever sent the definition has to mend it.
+    /// Reports a rejected definition to the client as an invalid argument.
     fn from(error: SchemaError) -> Fault {
         Fault::invalid(error.to_string())
     }
 }
 
-/// One place where a payload does not fit its schema.
+/// A mismatch between a payload and its schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PayloadFault {
     /// Field path or JSON pointer into the payload; empty for the payload as a whole.
     pub path: String,
-    /// What is wrong there.
+    /// Description of the mismatch.
     pub why: String,
 }
 
@@ -108,7 +103,7 @@ impl PayloadFault {
         PayloadFault { path: path.into(), why: why.into() }
     }
 
-    /// The same fault seen from one level further out: `outer` is put before the path.
+    /// Prepends `outer`, the path segment of the enclosing value, to the fault's path.
     pub(crate) fn under(mut self, outer: &str) -> PayloadFault {
         self.path.insert_str(0, outer);
         self

@@ -1,18 +1,18 @@
-//! SHA-256 over the canonical form of a definition.
+//! Schema fingerprints: SHA-256 over the canonical form of a definition.
 //!
-//! Two definitions that differ in key order, white space, documentation or line ends have the same
-//! canonical form; each language's module says what else falls away. Any other difference shows.
+//! The canonical form ignores key order, whitespace, documentation and line endings. Each schema
+//! language's module lists any further normalization.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fmt;
 
-/// `sha256:` and 64 hexadecimal digits.
+/// A schema fingerprint: `sha256:` followed by 64 hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fingerprint(String);
 
 impl Fingerprint {
-    /// Of a canonical form.
+    /// Computes the fingerprint of a definition's canonical form.
     pub(crate) fn of(canonical: &[u8]) -> Fingerprint {
         let digest = Sha256::digest(canonical);
         let mut text = String::with_capacity(7 + 2 * digest.len());
@@ -25,7 +25,7 @@ impl Fingerprint {
         Fingerprint(text)
     }
 
-    /// As it goes out on the wire.
+    /// Returns the fingerprint as it is sent to clients.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -37,7 +37,7 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-/// The first half of a SHA-256, as the identity of an inner node.
+/// Returns the first 128 bits of the SHA-256 of `content`, used to identify schema nodes.
 pub(crate) fn short(content: &[u8]) -> u128 {
     let digest = Sha256::digest(content);
     digest.iter().take(16).fold(0, |sum, byte| (sum << 8) | u128::from(*byte))

@@ -1,14 +1,12 @@
-//! Doors for fuzzing: any bytes as a definition, a payload, or two versions; no panic, no hang, and
-//! what is accepted holds what it promises.
+//! Fuzzing entry points that treat arbitrary bytes as a definition, a payload or a pair of schema
+//! versions. No input may cause a panic or a hang.
 //!
-//! The targets are in `fuzz/`, a workspace of its own for `cargo fuzz run TARGET`; the same functions
-//! run over its corpus in the ordinary tests. Nothing else calls them.
-//!
-//! Law: each function accepts every input.
+//! The fuzz targets in `fuzz/` call these functions, and the ordinary tests run them over the fuzz
+//! corpus.
 
 use crate::{Compatibility, Levels, NoReferences, PayloadLimits, Schema, SchemaType, check};
 
-/// So that one input is quick.
+/// Low validation limits that keep each fuzz input fast.
 const LIMITS: PayloadLimits =
     PayloadLimits { work_max: 50_000, depth_max: 50, unpacked_len_max: 1 << 20, faults_max: 3 };
 
@@ -21,7 +19,7 @@ const KINDS: [SchemaType; 6] = [
     SchemaType::Bytes,
 ];
 
-/// What payloads are held against.
+/// The schemas that fuzzed payloads are validated against.
 const SCHEMAS: [(SchemaType, &str); 8] = [
     (
         SchemaType::Avro,
@@ -51,7 +49,7 @@ const SCHEMAS: [(SchemaType, &str); 8] = [
     (SchemaType::Bytes, ""),
 ];
 
-/// The first byte says which type, the others are a definition.
+/// Fuzzes definition parsing. The first byte selects the schema type; the rest is the definition.
 pub fn definition(bytes: &[u8]) {
     let Some((kind, text)) = bytes.split_first() else { return };
     let kind = KINDS[usize::from(*kind) % KINDS.len()];
@@ -64,21 +62,23 @@ pub fn definition(bytes: &[u8]) {
     }
 }
 
-/// The first byte says which of a few schemas, the others are a payload.
+/// Fuzzes payload validation, decoding and encoding. The first byte selects a built-in schema; the
+/// rest is the payload.
 pub fn payload(bytes: &[u8]) {
     let Some((which, payload)) = bytes.split_first() else { return };
     let (kind, text) = SCHEMAS[usize::from(*which) % SCHEMAS.len()];
     let schema = Schema::parse(kind, text.as_bytes(), &NoReferences).expect("our own definition");
     let valid = schema.validate(payload, &LIMITS).is_ok();
     let Ok(value) = schema.decode(payload, &LIMITS) else { return };
-    // Decoding an Avro datum reads past the sizes of blocks, which validation holds against it.
+    // Avro decoding ignores declared block sizes, whereas validation checks them.
     assert!(valid || kind == SchemaType::Avro, "{kind}: decoded, but not valid");
     if let Ok(encoded) = schema.encode(&value, &LIMITS) {
         assert!(schema.validate(&encoded, &LIMITS).is_ok(), "{kind}: {value} encodes to nonsense");
     }
 }
 
-/// The first byte says which type; a zero byte stands between two definitions.
+/// Fuzzes compatibility checks. The first byte selects the schema type; the rest is two definitions
+/// separated by a zero byte.
 pub fn pair(bytes: &[u8]) {
     let Some((kind, texts)) = bytes.split_first() else { return };
     let kind = KINDS[usize::from(*kind) % 3];

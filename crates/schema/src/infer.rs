@@ -1,20 +1,18 @@
-//! A JSON Schema (draft 7) of documents that somebody has seen.
+//! Infers a JSON Schema (draft 7) from sample documents. The schema records only the types seen at
+//! each path, the fields seen, and which fields every object had.
 //!
-//! It says no more than they do: which types were met at each place, which fields there are, and
-//! which of them every object had. Somebody who knows what is meant makes it stricter.
-//!
-//! Law: every document that it was made of fits it.
+//! Invariant: every sample document is valid against the inferred schema.
 
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Levels of nesting that are described; what lies deeper may be anything.
+/// Number of nesting levels that an inferred schema describes; deeper values are unconstrained.
 const DEPTH_MAX: u32 = 20;
-/// Different fields of one object that are listed. One with more is taken for a table whose keys are
-/// data.
+/// Maximum number of distinct fields listed for an object. An object with more is treated as a map
+/// with arbitrary keys.
 const FIELDS_MAX: usize = 200;
 
-/// The schema that these documents have in common.
+/// Infers a JSON Schema that accepts all of `documents`.
 pub fn infer<'a>(documents: impl IntoIterator<Item = &'a Value>) -> Value {
     let mut shape = Shape::default();
     documents.into_iter().for_each(|document| shape.take(document, DEPTH_MAX));
@@ -23,15 +21,15 @@ pub fn infer<'a>(documents: impl IntoIterator<Item = &'a Value>) -> Value {
     Value::Object(schema)
 }
 
-/// What was met at one place.
+/// Summary of the values seen at one path of the sample documents.
 #[derive(Debug, Default)]
 struct Shape {
     types: BTreeSet<&'static str>,
-    /// How many of them were objects.
+    /// Number of values at this path that were objects.
     objects: u64,
-    /// By name, in how many of the objects.
+    /// For each field name, the number of objects that had the field and the shape of its values.
     fields: BTreeMap<String, (u64, Shape)>,
-    /// What was met in arrays.
+    /// Shape of the array items seen at this path.
     items: Option<Box<Shape>>,
 }
 
@@ -55,7 +53,7 @@ impl Shape {
             Value::Object(fields) => {
                 self.objects += 1;
                 for (name, value) in fields {
-                    // One that is too many says already that they are not to be listed.
+                    // One field over the limit is enough to mark the object as a map.
                     if self.fields.len() > FIELDS_MAX && !self.fields.contains_key(name) {
                         continue;
                     }

@@ -1,14 +1,9 @@
-//! Schemas as pure values: parsed and checked definitions, fingerprints, compatibility verdicts
-//! and payload validation for Avro, JSON Schema, Protobuf, strings, numbers and bytes; and a first
-//! schema for JSON that has none.
+//! Schema parsing, fingerprints, compatibility checks and payload validation for Avro, JSON Schema,
+//! Protobuf, strings, numbers and bytes, plus JSON Schema inference. Subjects, versions and
+//! authorization belong to the schema registry. `docs/schemas.md` describes the rules for users.
 //!
-//! What this crate leaves to others: which subject a schema belongs to, its ids and versions, who
-//! may register it, what a topic does with a message that does not fit. The rules are written for
-//! people in `docs/schemas.md`.
-//!
-//! Law: every answer is a function of the arguments alone and ends within a bound that does not
-//! depend on the goodwill of whoever wrote the schema or the payload. Nothing is ever fetched;
-//! what a definition refers to comes through [`References`] or is an error.
+//! Invariant: every result depends only on the arguments and takes bounded work, even for hostile
+//! input. Nothing is fetched: references resolve through [`References`] or are errors.
 
 mod avro;
 mod compatibility;

@@ -1,50 +1,53 @@
-//! The bounds that keep a hostile definition or payload from stalling a broker.
+//! Limits that keep a hostile definition or payload from stalling a broker.
 //!
-//! Definitions have fixed bounds, so that a subject cannot be registered on one broker and refused
-//! by the next. Payload bounds are the caller's, with a default.
+//! Definition limits are fixed, so that all brokers accept the same schemas. Payload limits are set
+//! by the caller.
 
 use crate::error::SchemaError;
 use danube_core::schema::SchemaType;
 
-/// Longest definition, in bytes.
+/// Maximum length of a schema definition, in bytes.
 pub const DEFINITION_LEN_MAX: usize = 512 * 1024;
 
-/// Deepest nesting of brackets in a definition.
+/// Maximum bracket nesting depth of a schema definition.
 pub const DEFINITION_NESTING_MAX: usize = 100;
 
-/// Most definitions that one definition may pull in, directly or through others.
+/// Maximum number of definitions that one definition may reference, directly or transitively.
 pub const REFERENCES_MAX: usize = 64;
 
-/// Most bytes that referred definitions may have together.
+/// Maximum total size in bytes of the definitions that one definition references.
 pub const REFERENCES_LEN_MAX: usize = 2 * 1024 * 1024;
 
-/// Most faults that a verdict or a payload check lists; past it they say that there are more.
+/// Maximum number of incompatibilities, and of warnings, in a compatibility verdict. A verdict with
+/// more is marked as truncated.
 pub const FAULTS_MAX: usize = 100;
 
-/// Steps that one comparison of two schemas may take before it is given up as undecided.
+/// Maximum solver steps for comparing two schemas; beyond it the result is undecided.
 pub(crate) const COMPARE_WORK_MAX: u64 = 400_000;
 
-/// Steps that one check against all versions may take; what is left over then is undecided.
+/// Maximum solver steps for checking a schema against all existing versions; remaining comparisons
+/// are undecided.
 pub(crate) const CHECK_WORK_MAX: u64 = 5 * COMPARE_WORK_MAX;
 
-/// Nodes that one definition may have once its references are in place.
+/// Maximum number of types, keywords or fields in one definition, including its references.
 pub(crate) const NODES_MAX: usize = 60_000;
 
-/// Bytes of all full names and paths of an Avro or Protobuf definition. One long namespace is
-/// repeated in every name below it.
+/// Maximum total bytes of the full names and paths in an Avro or Protobuf definition. A long
+/// namespace is repeated in every name below it.
 pub(crate) const NAMES_LEN_MAX: usize = 16 << 20;
 
-/// Where a definition comes from.
+/// Whether a schema definition is new or already registered, which decides the limits that apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// It is being registered or checked, or is the header of a payload. Every limit applies.
+    /// The definition is being registered or checked, or is embedded in a payload. Every limit
+    /// applies.
     New,
-    /// The registry has accepted it, possibly before a limit existed.
+    /// The registry has already accepted the definition, possibly before some limit existed.
     Stored,
 }
 
 impl Origin {
-    /// Applies a limit that stored definitions are exempt from.
+    /// Fails if `got` exceeds `max` for a new definition. Stored definitions are exempt.
     pub(crate) fn limit(
         self,
         kind: SchemaType,
@@ -61,16 +64,17 @@ impl Origin {
 
 const _: () = assert!(DEFINITION_NESTING_MAX < 128, "serde_json stops at 128 by itself");
 
-/// What one payload may cost.
+/// Resource limits for validating, encoding or decoding one payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PayloadLimits {
-    /// Steps of validation: values visited, times the places of the schema that look at them.
+    /// Maximum validation steps. A step is one schema constraint applied to one value.
     pub work_max: u64,
-    /// Deepest nesting of values.
+    /// Maximum nesting depth of values in the payload.
     pub depth_max: u32,
-    /// Longest data after unpacking the compressed blocks of an Avro container, in bytes.
+    /// Maximum size in bytes of an Avro container's data after decompression, and of an encoded
+    /// Avro datum.
     pub unpacked_len_max: usize,
-    /// Most faults to report; the first one already refuses the payload.
+    /// Maximum number of mismatches reported for an invalid payload.
     pub faults_max: usize,
 }
 

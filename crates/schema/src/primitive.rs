@@ -1,15 +1,16 @@
-//! Plain payloads: text, numbers, bytes. Their definitions say nothing and are not read.
+//! Validates payloads of the primitive schema types, whose definitions are ignored.
 
 use crate::error::PayloadFault;
 
-/// UTF-8 text, the empty one included.
+/// Checks that the payload is valid UTF-8. An empty payload is valid.
 pub(crate) fn string(payload: &[u8]) -> Result<(), PayloadFault> {
     std::str::from_utf8(payload).map(drop).map_err(|error| {
         PayloadFault::new("", format!("is not UTF-8: bad byte at offset {}", error.valid_up_to()))
     })
 }
 
-/// A number of four or eight bytes; the wire does not say which, nor in which byte order.
+/// Checks that the payload is four or eight bytes long. The protocol specifies neither numeric type
+/// nor byte order.
 pub(crate) fn number(payload: &[u8]) -> Result<(), PayloadFault> {
     match payload.len() {
         4 | 8 => Ok(()),

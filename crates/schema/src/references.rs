@@ -1,18 +1,19 @@
-//! How a definition names another one: through the registry, never through the network.
+//! Resolution of references between schema definitions, through the registry and never over the
+//! network.
 
 use std::collections::BTreeMap;
 
-/// Where a definition finds what it refers to.
+/// Looks up the definitions that a schema refers to.
 ///
-/// Law: the same name gives the same bytes for as long as a schema that uses it is kept, so that
-/// parsing it again anywhere gives the same schema.
+/// Implementations must return the same bytes for a name for as long as a schema that uses it
+/// exists, so that parsing the schema again gives the same result.
 pub trait References {
-    /// The registered definition called `name`: the full name of an Avro type, the URI (without
-    /// fragment) of a JSON Schema `$ref`, the file name of a Protobuf import.
+    /// Returns the registered definition called `name`: the full name of an Avro type, the URI
+    /// (without fragment) of a JSON Schema `$ref`, or the file name of a Protobuf import.
     fn definition(&self, name: &str) -> Option<Vec<u8>>;
 }
 
-/// Refers to nothing: every definition stands alone.
+/// A [`References`] implementation that resolves nothing, for self-contained definitions.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoReferences;
 

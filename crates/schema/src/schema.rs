@@ -1,4 +1,5 @@
-//! The parsed schema: one value that knows its fingerprint, its payloads and its relatives.
+//! [`Schema`], the common interface to all schema types: fingerprinting, payload validation, JSON
+//! conversion and comparison.
 
 use crate::avro::{AvroJson, AvroSchema};
 use crate::error::{PayloadFault, SchemaError};
@@ -13,7 +14,7 @@ use danube_core::schema::Levels;
 use danube_core::schema::SchemaType;
 use std::fmt;
 
-/// A definition that was parsed, checked and found within bounds.
+/// A parsed schema definition that is valid and within the size limits.
 pub struct Schema {
     kind: SchemaType,
     fingerprint: Fingerprint,
@@ -30,10 +31,12 @@ enum Body {
 }
 
 impl Schema {
-    /// Parses and checks a definition. Definitions of plain types are not looked into.
+    /// Parses and validates a new definition. The definition is ignored for the string, number and
+    /// bytes types.
     ///
     /// # Errors
-    /// [`SchemaError`], which says where and what would be right.
+    /// Returns a [`SchemaError`] if the definition is invalid, too large or has an unknown
+    /// reference.
     pub fn parse(
         kind: SchemaType,
         definition: &[u8],
@@ -93,17 +96,17 @@ impl Schema {
         Ok(Schema { kind, fingerprint, body })
     }
 
-    /// Its language.
     pub fn kind(&self) -> SchemaType {
         self.kind
     }
 
-    /// The identity of its canonical form.
+    /// Returns the hash of the schema's canonical form.
     pub fn fingerprint(&self) -> &Fingerprint {
         &self.fingerprint
     }
 
-    /// For Protobuf, the message that payloads are decoded as.
+    /// Returns the full name of the Protobuf message that payloads are decoded as; `None` for other
+    /// schema types.
     pub fn root_message(&self) -> Option<&str> {
         match &self.body {
             Body::Protobuf(protobuf) => Some(protobuf.root()),
@@ -111,15 +114,17 @@ impl Schema {
         }
     }
 
-    /// Returns whether it is an Avro schema with a logical type that has a natural form.
+    /// Returns whether this is an Avro schema with a logical type that has a readable JSON form,
+    /// such as a date or decimal.
     pub fn has_logical_types(&self) -> bool {
         matches!(&self.body, Body::Avro(avro) if avro.has_logical_types())
     }
 
-    /// Checks that `payload` is what the schema describes.
+    /// Validates `payload` against the schema.
     ///
     /// # Errors
-    /// What does not fit, at most `limits.faults_max` places; also when looking would pass a limit.
+    /// Returns up to `limits.faults_max` mismatches. Exceeding one of the `limits` is also an
+    /// error.
     pub fn validate(
         &self,
         payload: &[u8],
@@ -137,11 +142,12 @@ impl Schema {
         }
     }
 
-    /// A JSON value as a payload: encoded by Avro and Protobuf schemas, as it is by JSON Schema. Of a
-    /// string schema it is a text; numbers and bytes have no form that everybody would agree on.
+    /// Encodes a JSON value as a payload: binary for Avro and Protobuf, JSON text for JSON Schema,
+    /// and UTF-8 for a string schema.
     ///
     /// # Errors
-    /// What does not fit, and where.
+    /// Fails if the value does not match the schema, and always for number and bytes schemas, which
+    /// have no JSON form.
     pub fn encode(
         &self,
         value: &serde_json::Value,
@@ -150,10 +156,10 @@ impl Schema {
         self.encode_as(value, AvroJson::Natural, limits)
     }
 
-    /// Encodes as [`Schema::encode`] does, with Avro values in the given form.
+    /// Encodes a JSON value like [`Schema::encode`], reading Avro values in the given JSON `form`.
     ///
     /// # Errors
-    /// What does not fit, and where.
+    /// Fails if the value does not match the schema.
     pub fn encode_as(
         &self,
         value: &serde_json::Value,
@@ -176,11 +182,11 @@ impl Schema {
         }
     }
 
-    /// A payload as a JSON value: the inverse of [`Schema::encode`]. An Avro payload has to be a
-    /// bare datum that was written with this very schema.
+    /// Decodes a payload to JSON; the inverse of [`Schema::encode`]. An Avro payload must be a bare
+    /// datum written with exactly this schema.
     ///
     /// # Errors
-    /// What does not fit, and where.
+    /// Fails if the payload does not match the schema, and always for number and bytes schemas.
     pub fn decode(
         &self,
         payload: &[u8],
@@ -189,10 +195,10 @@ impl Schema {
         self.decode_as(payload, AvroJson::Natural, limits)
     }
 
-    /// Decodes as [`Schema::decode`] does, with Avro values in the given form.
+    /// Decodes a payload like [`Schema::decode`], writing Avro values in the given JSON `form`.
     ///
     /// # Errors
-    /// What does not fit, and where.
+    /// Fails if the payload does not match the schema.
     pub fn decode_as(
         &self,
         payload: &[u8],
@@ -217,7 +223,8 @@ impl Schema {
         }
     }
 
-    /// Writes into `findings` what breaks in its direction between this version and `new`.
+    /// Records the incompatibilities between this version and `new`, in the direction that
+    /// `findings` specifies.
     pub(crate) fn compare(&self, new: &Schema, levels: Levels, findings: &mut Findings<'_>) {
         match (&self.body, &new.body) {
             (Body::Avro(old), Body::Avro(new)) => match findings.direction() {

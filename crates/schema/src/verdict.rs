@@ -1,11 +1,12 @@
-//! What a compatibility check found: every break, with the version and the place it breaks for.
+//! The result of a schema compatibility check: incompatibilities and warnings, each with its
+//! version and path.
 
 use crate::error::truncate;
 use crate::limits::FAULTS_MAX;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Who cannot read whom.
+/// The direction of a compatibility check: which schema reads data written with the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Direction {
@@ -16,7 +17,7 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// The sentence for a person.
+    /// Describes an incompatibility in this direction, for error messages.
     pub fn sentence(self) -> &'static str {
         match self {
             Direction::NewReadsOld => "readers of the new schema cannot read existing data",
@@ -25,24 +26,25 @@ impl Direction {
     }
 }
 
-/// One reason why the new schema is refused.
+/// One incompatibility between a new schema and an existing version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Break {
-    /// The existing version that it breaks with.
+    /// The existing version that the new schema is incompatible with.
     pub version: u32,
-    /// For whom.
+    /// Whether backward or forward compatibility is broken.
     pub direction: Direction,
     /// Field path (Avro, Protobuf) or JSON pointer into the reader's schema (JSON Schema).
     pub path: String,
-    /// The rule, in `snake_case`, stable for programs.
+    /// Stable `snake_case` identifier of the violated rule.
     pub rule: String,
-    /// What the existing version has there.
+    /// The existing version's definition at `path`; empty if absent.
     pub old: String,
-    /// What the new schema has there.
+    /// The new schema's definition at `path`; empty if absent.
     pub new: String,
-    /// Why that breaks and what would not, in a sentence.
+    /// Explanation of the incompatibility and how to avoid it.
     pub why: String,
-    /// A document that the writer's schema allows and the reader's refuses (JSON Schema only).
+    /// A counterexample that the writer schema accepts and the reader schema rejects (JSON Schema
+    /// only).
     pub witness: Option<serde_json::Value>,
 }
 
@@ -63,16 +65,16 @@ fn or_absent(text: &str) -> &str {
     if text.is_empty() { "absent" } else { text }
 }
 
-/// Something that is let through, but that whoever registers should know.
+/// A schema change that is allowed but risky, reported to the client that registers it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
-    /// The existing version.
+    /// The existing version that the new schema was compared with.
     pub version: u32,
-    /// Field path or JSON pointer.
+    /// Field path or JSON pointer of the change.
     pub path: String,
-    /// The rule, in `snake_case`.
+    /// `snake_case` identifier of the rule that raised the warning.
     pub rule: String,
-    /// What to know, in a sentence.
+    /// Explanation of the risk.
     pub why: String,
 }
 
@@ -82,19 +84,21 @@ impl fmt::Display for Warning {
     }
 }
 
-/// The answer of [`check`](crate::check): compatible exactly when it lists no break.
+/// The result of a compatibility [`check`](crate::check). The schema is compatible if `breaks` is
+/// empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// Every break, by version, then in the order of the schema.
+    /// The incompatibilities, ordered by version and then by position in the schema.
     pub breaks: Vec<Break>,
-    /// What is let through with a warning.
+    /// Changes that are allowed but risky.
     pub warnings: Vec<Warning>,
-    /// Whether there were more than [`FAULTS_MAX`] breaks or warnings.
+    /// Whether incompatibilities or warnings beyond [`FAULTS_MAX`] were omitted.
     pub truncated: bool,
 }
 
 impl Verdict {
-    /// Whether the new schema may be registered.
+    /// Returns whether the check found no incompatibility, so that the new schema may be
+    /// registered.
     pub fn is_compatible(&self) -> bool {
         self.breaks.is_empty()
     }
@@ -119,7 +123,7 @@ impl Verdict {
     }
 }
 
-/// One comparison under way: reader, writer, and where what it finds is written down.
+/// Collects the results of comparing a new schema with one existing version in one direction.
 pub(crate) struct Findings<'a> {
     version: u32,
     direction: Direction,
@@ -137,7 +141,7 @@ impl<'a> Findings<'a> {
         Findings { version, direction, verdict, work_left }
     }
 
-    /// Steps that the whole check has left, for the comparisons that count them.
+    /// Returns the remaining work budget, shared by all comparisons of one compatibility check.
     pub(crate) fn work_left(&mut self) -> &mut u64 {
         self.work_left
     }
@@ -146,8 +150,8 @@ impl<'a> Findings<'a> {
         self.direction
     }
 
-    /// A break, told from the reader's and the writer's side; `old` and `new` follow from the
-    /// direction.
+    /// Records an incompatibility given as reader and writer definitions, mapping them to old and
+    /// new by the direction of the check.
     pub(crate) fn reader_writer(
         &mut self,
         path: &str,
@@ -173,7 +177,7 @@ impl<'a> Findings<'a> {
         });
     }
 
-    /// A break, told as old and new.
+    /// Records an incompatibility given as old and new definitions.
     pub(crate) fn old_new(
         &mut self,
         path: &str,

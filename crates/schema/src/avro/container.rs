@@ -1,7 +1,7 @@
-//! Walks an Avro object container file: header, the writer's schema in it, blocks.
+//! Validates an Avro object container file: its header, embedded writer schema and data blocks.
 //!
-//! The file's own schema is what its data was written with, so the data is walked by that; that
-//! schema has to resolve to the registered one, or readers of the subject could not use the data.
+//! Data is checked against the embedded schema, which must resolve to the registered schema so that
+//! readers of the subject can decode it.
 
 use super::datum::Walk;
 use super::{AvroSchema, resolve};
@@ -73,7 +73,7 @@ pub(super) fn validate(
     Ok(())
 }
 
-/// The data of one block; gives what is left of the work that they may take together.
+/// Validates the `count` datums of one block and returns the work budget left for later blocks.
 fn block(
     writer: &AvroSchema,
     count: i64,

@@ -1,10 +1,10 @@
-//! Walks one binary datum without building a value of it.
+//! Validates one Avro binary datum without building a value from it.
 
 use super::{AvroSchema, Kind, TypeId};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 
-/// The whole payload is one datum of the root type.
+/// Checks that the whole payload is exactly one datum of the schema's root type.
 pub(super) fn validate(
     schema: &AvroSchema,
     payload: &[u8],
@@ -18,7 +18,7 @@ pub(super) fn validate(
     }
 }
 
-/// A position in the payload and what may still be spent.
+/// A read position in an Avro payload, with the remaining work and depth budgets.
 pub(super) struct Walk<'a> {
     schema: &'a AvroSchema,
     pub(super) rest: &'a [u8],
@@ -35,7 +35,7 @@ impl<'a> Walk<'a> {
         Walk { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max }
     }
 
-    /// One datum of the root type.
+    /// Validates one datum of the schema's root type.
     pub(super) fn root(&mut self) -> Result<(), PayloadFault> {
         self.datum(self.schema.root).map_err(|fault| {
             match &self.schema.type_of(self.schema.root).kind {
@@ -108,7 +108,7 @@ impl<'a> Walk<'a> {
         done
     }
 
-    /// Pays for one value.
+    /// Charges one value to the work budget; fails when the budget is exhausted.
     pub(super) fn spend(&mut self) -> Result<(), PayloadFault> {
         self.work_left = self.work_left.checked_sub(1).ok_or_else(|| {
             PayloadFault::new("", "takes more work to check than the limit allows")
@@ -116,7 +116,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// One level deeper, until [`Walk::leave`].
+    /// Enters a nesting level, failing at the depth limit. Pair each call with
+    /// [`DatumCursor::leave`].
     pub(super) fn enter(&mut self) -> Result<(), PayloadFault> {
         self.depth_left = self
             .depth_left
@@ -137,7 +138,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Blocks of items until an empty one. Items without bytes are paid for by the work limit.
+    /// Reads array or map blocks up to the terminating empty block. The work limit bounds the
+    /// number of items that occupy no bytes.
     fn blocks(
         &mut self,
         mut item: impl FnMut(&mut Walk<'a>) -> Result<(), PayloadFault>,
@@ -176,7 +178,7 @@ impl<'a> Walk<'a> {
         Ok(head)
     }
 
-    /// Bytes with their length before them.
+    /// Reads a length-prefixed byte string.
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], PayloadFault> {
         let len = self.long()?;
         let len = usize::try_from(len)
@@ -195,7 +197,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Reads a zigzag number from the front of `bytes`.
+/// Reads a zigzag varint from the front of `bytes`.
 pub(super) fn read_long(bytes: &mut &[u8]) -> Result<i64, PayloadFault> {
     let mut raw = 0_u64;
     for shift in (0..70).step_by(7) {

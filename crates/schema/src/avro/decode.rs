@@ -1,9 +1,10 @@
-//! One binary datum as a JSON value, by the schema it was written with.
+//! Decodes one Avro binary datum to JSON, using the schema it was written with.
 //!
-//! [`AvroJson`] says how logical types and unions are written. Other bytes and fixed are texts of the
-//! characters U+0000 to U+00FF, and the floats that JSON cannot write are the texts `NaN`, `Infinity`
-//! and `-Infinity`.
-//! Law: the value is at most in proportion to the payload's length.
+//! [`AvroJson`] selects the form of logical types and unions. Other bytes and fixed values become
+//! strings of the characters U+0000 to U+00FF, and non-finite floats become `NaN`, `Infinity` and
+//! `-Infinity` strings.
+//!
+//! Invariant: the size of the output is at most proportional to the payload length.
 
 use super::datum::Walk;
 use super::{AvroJson, AvroSchema, Kind, TypeId, container};
@@ -11,9 +12,10 @@ use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 use serde_json::{Map, Value};
 
-/// Values that cost no bytes, as nulls in an array, beyond those that the payload pays for.
+/// Number of decoded values allowed in addition to one per payload byte. Bounds values that occupy
+/// no bytes, such as nulls in an array.
 const FREE_VALUES_MAX: u64 = 100_000;
-/// Bytes of a name, a symbol or a decimal that count as one further value.
+/// Bytes of a field name, enum symbol or decimal that count as one value in the work budget.
 const TEXT_LEN_PER_VALUE: usize = 256;
 
 pub(super) fn decode(
@@ -133,7 +135,8 @@ impl Reader<'_> {
         })
     }
 
-    /// Counts text that the payload does not carry.
+    /// Charges the work budget for output text that does not come from the payload, such as field
+    /// names.
     fn pay_for(&mut self, text: &str) -> Result<(), PayloadFault> {
         (0..text.len() / TEXT_LEN_PER_VALUE).try_for_each(|_| self.walk.spend())
     }
@@ -145,7 +148,8 @@ impl Reader<'_> {
         value
     }
 
-    /// Blocks of items until an empty one; the sizes that some blocks give are for those who skip.
+    /// Reads array or map blocks up to the terminating empty block. Optional block sizes only serve
+    /// skipping and are ignored.
     fn blocks(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<(), PayloadFault>,

@@ -8,7 +8,7 @@ use crate::error::excerpt;
 use crate::json::text::whole_numbers;
 use serde_json::Value;
 
-/// Most steps for all defaults of one definition.
+/// Maximum number of steps for checking all field defaults of one definition.
 const STEPS_MAX: u64 = 2_000_000;
 
 pub(super) struct Defaults<'a> {
@@ -16,7 +16,8 @@ pub(super) struct Defaults<'a> {
     steps_left: u64,
 }
 
-/// The innermost value that does not fit, and the fields that lead to it, innermost first.
+/// The innermost part of a default that does not match its type, and the field names that lead to
+/// it, innermost first.
 struct Mismatch<'a> {
     of: TypeId,
     value: &'a Value,
@@ -29,7 +30,8 @@ impl<'a> Defaults<'a> {
         Defaults { schema, steps_left: STEPS_MAX }
     }
 
-    /// The sentence says what is wrong with the default, without the field's name.
+    /// Checks that `value` is a valid default for the type `of`. The error text omits the field
+    /// name.
     pub(super) fn check(&mut self, of: TypeId, value: &'a Value) -> Result<(), String> {
         let Err(mismatch) = self.fits(of, value) else { return Ok(()) };
         if self.steps_left == 0 {
@@ -69,7 +71,7 @@ impl<'a> Defaults<'a> {
                 whole_numbers(value).as_i64().is_some_and(|number| i32::try_from(number).is_ok())
             }
             (Kind::Long, Value::Number(_)) => whole_numbers(value).is_i64(),
-            // Java writes the special numbers as strings, and readers know them.
+            // Avro's Java library writes non-finite floats as strings, and readers accept them.
             (Kind::Float | Kind::Double, Value::String(text)) => {
                 matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity" | "INF" | "-INF")
             }
@@ -103,7 +105,7 @@ impl<'a> Defaults<'a> {
     }
 }
 
-/// Bytes are written as the characters U+0000 to U+00FF.
+/// Returns whether `text` is a valid Avro bytes default: only the characters U+0000 to U+00FF.
 fn is_bytes(text: &str) -> bool {
     text.chars().all(|char| u32::from(char) <= 0xFF)
 }

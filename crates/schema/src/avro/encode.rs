@@ -1,12 +1,12 @@
-//! A JSON value as one binary datum, by the schema.
+//! Encodes a JSON value as one Avro binary datum that [`AvroSchema::validate`] accepts.
 //!
-//! JSON has fewer types than Avro. Bytes and fixed are texts of the characters U+0000 to U+00FF, as
-//! in the specification; a value of a union may stand by itself, and is then of the first branch that
-//! takes it, or name its branch as the specification has it: `{"string": "x"}`. Law: what is written
-//! is a datum that [`AvroSchema::validate`] accepts.
+//! Bytes and fixed values are strings of the characters U+0000 to U+00FF, as in the specification.
+//! A union value either names its branch (`{"string": "x"}`) or is bare and takes the first branch
+//! that accepts it.
 //!
-//! Some values can be converted: a date for an int, `1.0` for a long, a JSON number for a decimal. A
-//! value is converted only if it does not fit as it is, so `1.0` in `["long", "double"]` is a double.
+//! Some values can be converted: a date for an int, `1.0` for a long, a JSON number for a decimal.
+//! A value is converted only if it does not fit as it is, so `1.0` in `["long", "double"]` is a
+//! double.
 
 use super::logical::parse_uuid;
 use super::{AvroJson, AvroSchema, Kind, Logical, TypeId};
@@ -40,14 +40,15 @@ pub(super) fn encode(
 struct Writer<'a> {
     schema: &'a AvroSchema,
     form: AvroJson,
-    /// Whether values are converted.
+    /// Whether lossless conversions are allowed, such as `1.0` to a long or a date string to an
+    /// int.
     converts: bool,
-    /// The branches of a union are being tried, so the text of a fault is not needed.
+    /// True while union branches are being tried, when error text is not needed.
     is_probing: bool,
     out: Vec<u8>,
-    /// Defaults can make the datum much longer than the value.
+    /// Maximum output size in bytes. Field defaults can make the datum much longer than the input.
     len_max: usize,
-    /// Trying the branches of nested unions multiplies, so it is counted.
+    /// Remaining work budget. Trying the branches of nested unions can take exponential time.
     work_left: u64,
     depth_left: u32,
 }
@@ -123,7 +124,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns the content of a bytes, or of a fixed of `size`; `None` if `value` is not one.
+    /// Returns the content of an Avro `bytes` value, or of a `fixed` of `size` bytes; `None` if
+    /// `value` is neither.
     fn binary(
         &self,
         value: &Value,
@@ -161,7 +163,8 @@ impl Writer<'_> {
         done
     }
 
-    /// The named branch, or else the first that takes the value; `None` when none does.
+    /// Encodes `value` with the union branch it names, or else with the first branch that accepts
+    /// it. Returns `None` if no branch does.
     fn union(&mut self, branches: &[TypeId], value: &Value) -> Option<()> {
         let schema = self.schema;
         if let Some((name, inner)) = value.as_object().and_then(only) {
@@ -185,7 +188,8 @@ impl Writer<'_> {
         first(self)
     }
 
-    /// Whether the branch took the value; if not, nothing is written.
+    /// Tries to encode `value` as the union branch at index `at`. On failure, writes nothing and
+    /// returns false.
     fn branch(&mut self, at: usize, of: TypeId, value: &Value) -> bool {
         let before = self.out.len();
         self.len(at);
@@ -273,7 +277,7 @@ fn refuse(value: &Value, why: &str) -> PayloadFault {
 }
 
 impl AvroSchema {
-    /// What the specification's JSON calls a branch of a union.
+    /// Returns the name of a union branch in the Avro specification's JSON encoding.
     pub(super) fn branch_name(&self, of: TypeId) -> &str {
         match &self.type_of(of).kind {
             Kind::Null => "null",
@@ -294,14 +298,14 @@ impl AvroSchema {
     }
 }
 
-/// The only entry of an object that has one.
+/// Returns the entry of a JSON object that has exactly one.
 fn only(entries: &Map<String, Value>) -> Option<(&str, &Value)> {
     let mut each = entries.iter();
     let first = each.next()?;
     each.next().is_none().then_some((first.0.as_str(), first.1))
 }
 
-/// A number, or one of the three that JSON has no word for.
+/// Reads a JSON number, or a string that spells NaN or an infinity.
 fn float(value: &Value) -> Option<f64> {
     match value.as_str() {
         Some("NaN") => Some(f64::NAN),
@@ -312,7 +316,7 @@ fn float(value: &Value) -> Option<f64> {
     }
 }
 
-/// One byte for each character.
+/// Converts each character to one byte (Latin-1). Returns `None` if a character is above U+00FF.
 fn latin(text: &str) -> Option<Vec<u8>> {
     text.chars().map(|char| u8::try_from(u32::from(char)).ok()).collect()
 }

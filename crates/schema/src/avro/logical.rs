@@ -17,12 +17,12 @@ use time::Unit;
 /// How an Avro value is written as JSON.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum AvroJson {
-    /// Logical types as text: decimals, dates, times, UUIDs and durations. A union's value stands by
-    /// itself.
+    /// Logical types are strings: decimals, dates, times, UUIDs and durations. Union values are not
+    /// wrapped.
     #[default]
     Natural,
-    /// Logical types as their underlying types: numbers, and bytes as the characters U+0000 to U+00FF.
-    /// A union's value stands by itself.
+    /// Logical types use their underlying types: numbers, and bytes as the characters U+0000 to
+    /// U+00FF. Union values are not wrapped.
     Underlying,
     /// The JSON encoding of the specification: as `Underlying`, and a union's value is wrapped in an
     /// object that names its branch.

@@ -1,11 +1,8 @@
-//! Avro 1.12: definitions, resolution between versions, and payloads.
+//! Avro 1.12 support: parsing definitions, schema resolution between versions, and payload
+//! validation. `encode` and `decode` convert between JSON and Avro binary for clients and tools.
 //!
-//! `parse` reads a definition into a table of types, `default` checks the defaults of fields,
-//! `resolve` decides whether one schema can read what another wrote, `datum` and `container` walk
-//! payloads: a broker only has to know that decoding would work. `encode` and `decode` are for tools.
-//!
-//! Law: a payload is walked once from front to back; nothing is allocated in proportion to a
-//! number that the payload merely claims.
+//! Invariant: validation reads a payload once, front to back, and never allocates based on a length
+//! or count that the payload declares.
 
 mod container;
 mod datum;
@@ -27,20 +24,21 @@ use logical::Logical;
 /// Index into [`AvroSchema::types`].
 pub(crate) type TypeId = usize;
 
-/// A parsed definition: all its types in one table, so that recursion is an index.
+/// A parsed Avro schema. All types are in one table and refer to each other by index, which allows
+/// recursion.
 pub(crate) struct AvroSchema {
     types: Vec<Type>,
     root: TypeId,
     canonical: String,
 }
 
-/// One type, with its logical type.
+/// An Avro type together with its logical type annotation.
 #[derive(Debug, Clone)]
 struct Type {
     kind: Kind,
-    /// Precision and scale as declared, for resolution.
+    /// Declared decimal precision and scale, compared during schema resolution.
     decimal: Option<Decimal>,
-    /// The logical type, if its values have a natural form.
+    /// The logical type, if its values have a readable JSON form such as a date string.
     logical: Option<Logical>,
 }
 
@@ -62,7 +60,7 @@ enum Kind {
     Fixed { name: Name, size: usize },
 }
 
-/// Full name and aliases, all with their namespace.
+/// The name and aliases of a named Avro type, all qualified with their namespace.
 #[derive(Debug, Clone)]
 struct Name {
     full: String,
@@ -102,31 +100,32 @@ impl AvroSchema {
         parse::parse(definition, references, origin)
     }
 
-    /// Full names, sorted keys, no documentation.
+    /// Returns the canonical form: full names, sorted keys and no documentation.
     pub(crate) fn canonical(&self) -> &str {
         &self.canonical
     }
 
-    /// Checks that `self` as reader resolves everything that `writer` can write.
+    /// Checks that `self`, as the reader schema, can read everything that `writer` can write.
     pub(crate) fn read(&self, writer: &AvroSchema, findings: &mut Findings<'_>) {
         resolve::resolve(self, writer, findings);
     }
 
-    /// A bare datum or an object container file.
+    /// Validates a payload that is either a bare datum or an object container file.
     pub(crate) fn validate(
         &self,
         payload: &[u8],
         limits: &PayloadLimits,
     ) -> Result<(), PayloadFault> {
         if payload.starts_with(container::MAGIC) {
-            // A bare datum may begin with these four bytes too, so either reading will do.
+            // A bare datum can also start with the container magic, so accept either
+            // interpretation.
             return container::validate(self, payload, limits)
                 .or_else(|fault| datum::validate(self, payload, limits).map_err(|_| fault));
         }
         datum::validate(self, payload, limits)
     }
 
-    /// A JSON value as one datum.
+    /// Encodes a JSON value as one Avro binary datum.
     pub(crate) fn encode(
         &self,
         value: &serde_json::Value,
@@ -136,7 +135,7 @@ impl AvroSchema {
         encode::encode(self, value, form, limits)
     }
 
-    /// One datum as a JSON value.
+    /// Decodes one Avro binary datum to a JSON value.
     pub(crate) fn decode(
         &self,
         payload: &[u8],
@@ -154,7 +153,7 @@ impl AvroSchema {
         &self.types[id]
     }
 
-    /// What a person calls the type.
+    /// Returns a readable description of a type for error messages.
     fn label(&self, id: TypeId) -> String {
         let of = self.type_of(id);
         match &of.kind {
@@ -191,7 +190,7 @@ impl AvroSchema {
         }
     }
 
-    /// [`AvroSchema::label`] without looking into containers, so that labels stay short.
+    /// Returns a type's description without the element types of arrays, maps and unions.
     fn short_label(&self, id: TypeId) -> String {
         match &self.type_of(id).kind {
             Kind::Array(_) => "array".into(),

@@ -1,7 +1,8 @@
-//! Reads an Avro definition: names, namespaces, aliases, every rule of the specification that a
-//! later comparison or decoding leans on.
+//! Parses an Avro definition and enforces the specification rules that resolution and decoding rely
+//! on.
 //!
-//! Law: what comes out has no dangling name, no union in a union, no default that does not fit.
+//! Invariant: a parsed schema has no unresolved name, no union directly inside a union and no
+//! invalid default.
 
 use super::{AvroSchema, Decimal, Field, Kind, Logical, Name, Type, TypeId, default};
 use crate::error::SchemaError;
@@ -43,7 +44,7 @@ pub(super) fn parse(
     Ok(schema)
 }
 
-/// JSON, or the bare name of a primitive, which many tools write without quotes.
+/// Parses a definition as JSON, or as an unquoted primitive type name, which many tools write.
 fn read_text(definition: &[u8]) -> Result<Value, SchemaError> {
     if let Ok(word) = std::str::from_utf8(definition)
         && primitive(word.trim()).is_some()
@@ -75,18 +76,18 @@ fn primitive(word: &str) -> Option<Kind> {
 struct Parser<'a> {
     references: &'a dyn References,
     origin: Origin,
-    /// Bytes of the namespaces and paths that have been repeated so far.
+    /// Total bytes of namespaces and field paths copied so far; limited to bound memory use.
     names_len: usize,
     types: Vec<Type>,
     named: BTreeMap<String, TypeId>,
-    /// Checked when every type is known: field path, type, value.
+    /// Field defaults to check once all types are parsed, as (field path, type, value).
     defaults: Vec<(String, TypeId, Value)>,
     depth: usize,
     pulled: usize,
     pulled_len: usize,
 }
 
-/// A type and its canonical form.
+/// Result of parsing one Avro type: its ID and its canonical form.
 type Parsed = Result<(TypeId, Value), SchemaError>;
 
 impl Parser<'_> {
@@ -186,7 +187,7 @@ impl Parser<'_> {
         let value = read_text(&bytes)?;
         let (id, canonical) = self.any(&value, "", &wanted)?;
         match self.named.get(&wanted) {
-            // The referred definition may define more than the type that was asked for.
+            // The referenced definition may define other types besides the requested one.
             Some(named) if *named == id => Ok((id, canonical)),
             Some(named) => Ok((*named, json!([canonical, wanted]))),
             None => Err(invalid(
@@ -272,7 +273,8 @@ impl Parser<'_> {
         Ok((self.push(kind)?, Value::Object(canonical)))
     }
 
-    /// Reads the name, enters it, and gives its namespace for what is inside.
+    /// Registers the name of a record, enum or fixed type. Returns its ID, its name and the
+    /// namespace for types nested in it.
     fn declare(
         &mut self,
         object: &Map<String, Value>,
@@ -303,7 +305,7 @@ impl Parser<'_> {
             check_name(&alias, path, true)?;
             aliases.push(alias);
         }
-        // Until it is complete it is a record without fields, so that its name is known inside it.
+        // Insert an empty record as a placeholder, so that the type can refer to itself.
         let unfinished = Name { full: full.clone(), aliases: Vec::new() };
         let id = self.push(Kind::Record { name: unfinished, fields: Vec::new() })?;
         if self.named.insert(full.clone(), id).is_some() {
@@ -416,7 +418,8 @@ impl Parser<'_> {
     }
 }
 
-/// A decimal that says something sensible; by the specification any other is ignored.
+/// Returns the precision and scale if `object` declares a decimal logical type. Fails if they are
+/// invalid.
 fn decimal(object: &Map<String, Value>, path: &str) -> Result<Option<Decimal>, SchemaError> {
     if object.get("logicalType").and_then(Value::as_str) != Some("decimal") {
         return Ok(None);
@@ -434,7 +437,7 @@ fn decimal(object: &Map<String, Value>, path: &str) -> Result<Option<Decimal>, S
     }
 }
 
-/// Reads `8` or `8.0`.
+/// Reads a non-negative integer, written as either `8` or `8.0`.
 fn whole(value: &Value) -> Option<u64> {
     text::whole_numbers(value).as_u64()
 }
@@ -480,7 +483,8 @@ fn strings(object: &Map<String, Value>, key: &str, path: &str) -> Result<Vec<Str
     }
 }
 
-/// Everything of an object that the canonical form keeps, without documentation.
+/// Returns the attributes of `object` that the canonical form keeps: all except `doc` and those in
+/// `without`.
 fn properties(object: &Map<String, Value>, without: &[&str]) -> Map<String, Value> {
     object
         .iter()

@@ -1,16 +1,16 @@
-//! Avro's schema resolution, decided for all data at once: can the reader's schema resolve
-//! whatever the writer's schema can write?
+//! Checks Avro schema resolution statically: whether the reader schema can read all data that the
+//! writer schema can write.
 //!
-//! Law: a pair of types is looked at once; a pair met again inside itself is taken to fit, because
-//! whatever is wrong with it is found by the first visit (data is finite).
+//! Each pair of types is visited once. A pair reached again through recursion is assumed to match,
+//! because the first visit finds any mismatch.
 
 use super::{AvroSchema, Field, Kind, Name, TypeId, simple};
 use crate::verdict::Findings;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most steps of one comparison: pairs of types, fields, symbols, and bytes of paths.
+/// Maximum steps in one schema comparison, counting type pairs, fields, symbols and path bytes.
 const STEPS_MAX: usize = 2_000_000;
-/// Deepest nesting that is followed; named types can form a chain of any length.
+/// Maximum nesting depth followed in a comparison; named types can form a chain of any length.
 const DEPTH_MAX: usize = 200;
 
 pub(super) fn resolve(reader: &AvroSchema, writer: &AvroSchema, findings: &mut Findings<'_>) {
@@ -31,7 +31,7 @@ struct Walk<'a, 'f> {
     depth: usize,
 }
 
-/// How well a writer's type fits a reader's, before looking inside.
+/// How closely a writer type matches a reader type by kind and name, from worst to best.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Fit {
     Promoted,
@@ -40,7 +40,7 @@ enum Fit {
 }
 
 impl<'a> Walk<'a, '_> {
-    /// Returns whether the comparison is still within its limits.
+    /// Charges `steps` to the comparison's budget and returns whether it is still within the limit.
     fn spend(&mut self, steps: usize, path: &str) -> bool {
         self.steps = self.steps.saturating_add(steps + path.len() / 256);
         self.steps <= STEPS_MAX
@@ -83,7 +83,8 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// The best branch by name and kind is chosen, then looked into.
+    /// Selects the reader's union branch that best matches the writer type by kind and name, then
+    /// compares the two.
     fn union_of_reader(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let Kind::Union(branches) = &self.reader.type_of(reader_id).kind else { return };
         let aliases = |of: &TypeId| match &self.reader.type_of(*of).kind {
@@ -123,7 +124,7 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// Two types that match by kind and name: their insides.
+    /// Compares the fields, items or symbols of two types that already match by kind and name.
     fn inside(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let (readers, writers) = (self.reader, self.writer);
         let (reader, writer) = (readers.type_of(reader_id), writers.type_of(writer_id));
@@ -239,7 +240,8 @@ impl<'a> Walk<'a, '_> {
     }
 }
 
-/// Whether the writer's type matches the reader's, unions and insides aside.
+/// Returns how the writer type matches the reader type by kind and name, ignoring unions and nested
+/// types.
 fn fit(readers: &AvroSchema, reader: TypeId, writers: &AvroSchema, writer: TypeId) -> Option<Fit> {
     let (reader, writer) = (&readers.type_of(reader).kind, &writers.type_of(writer).kind);
     match (reader, writer) {
@@ -269,7 +271,8 @@ fn fit(readers: &AvroSchema, reader: TypeId, writers: &AvroSchema, writer: TypeI
     }
 }
 
-/// Names match without their namespace (1.12), or through an alias of the reader's type.
+/// Matches two type names by full name, by unqualified name (Avro 1.12), or through an alias of the
+/// reader type.
 fn same_name(reader: &Name, writer: &Name) -> Option<Fit> {
     if reader.full == writer.full || reader.aliases.contains(&writer.full) {
         return Some(Fit::Exact);

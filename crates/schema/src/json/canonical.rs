@@ -1,11 +1,12 @@
-//! The canonical form of a JSON Schema: sorted keys, whole numbers as whole numbers, no
-//! documentation. What a reader may act on (`default`, `format`, `readOnly`) stays.
+//! Builds the canonical form of a JSON Schema: sorted keys, `1.0` written as `1`, and no
+//! documentation keywords. Annotations that a reader may act on (`default`, `format`, `readOnly`)
+//! are kept.
 
 use super::documents::Documents;
 use super::text::{sorted, whole_numbers};
 use serde_json::{Map, Value};
 
-/// Keywords that only speak to people.
+/// Documentation keywords, which the canonical form omits.
 const DOCUMENTATION: [&str; 4] = ["title", "description", "$comment", "examples"];
 
 /// Keywords whose value maps names to schemas, so that its keys are not keywords.

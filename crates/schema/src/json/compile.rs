@@ -1,8 +1,8 @@
-//! Brings a document into the algebra: one literal per keyword, references in place, recursion as a
-//! key.
+//! Compiles a JSON Schema document into a graph of constraint nodes: one node per keyword, with
+//! references inlined and recursive references replaced by keys.
 //!
-//! Law: what the draft at hand does not know is ignored, as a validator of that draft does; what it
-//! knows and the algebra does not becomes [`Form::Opaque`], never nothing.
+//! Keywords unknown to the document's draft are ignored, as a validator would. Known keywords that
+//! the nodes cannot express become [`Form::Opaque`] and are never dropped.
 
 mod unevaluated;
 
@@ -23,10 +23,11 @@ pub(crate) struct Compiled {
     pub(crate) targets: BTreeMap<u128, Node>,
 }
 
-/// Most steps from the top to the innermost schema, references followed.
+/// Maximum nesting depth of subschemas, counting followed references.
 const DEPTH_MAX: usize = 200;
 
-/// `salt` stands for the whole definition: what only means something within it is named by it.
+/// Compiles `documents` into constraint nodes. `salt` is a hash of the whole definition; it
+/// identifies constraints whose meaning depends on the rest of the definition.
 pub(crate) fn compile(
     documents: &Documents,
     salt: u128,
@@ -41,12 +42,13 @@ pub(crate) fn compile(
     }
 }
 
-/// Which keywords are read.
+/// The set of rules that decides which JSON Schema keywords are compiled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rules {
     Current,
-    /// Every document follows the draft of the first, and `dependencies` ends with draft-07. A stored
-    /// definition may have errors in the keywords that this leaves out.
+    /// Rules of the first release: every document uses the root document's draft, and
+    /// `dependencies` is ignored after draft-07. A stored definition may have errors in the
+    /// keywords that these rules skip.
     FirstRelease,
 }
 
@@ -82,7 +84,8 @@ fn compile_by(
     if compiler.recursive.is_empty() {
         return Ok(Compiled { root, targets: BTreeMap::new() });
     }
-    // The first pass has found the cycles. The second finds their content, the third names them by it.
+    // The first pass found the reference cycles. The second compiles their content, and the third
+    // keys them by that content.
     let edges = std::mem::take(&mut compiler.edges);
     let components = Components::find(&top, &edges);
     compiler.again(components.location_keys())?;
@@ -106,8 +109,9 @@ const DRAFT_04_BOUND: &str = "`true` and `false` are allowed here in draft-04 on
 const DRAFT_07_TUPLE: &str = "a list is allowed here up to draft 2019-09; use `prefixItems`, or add \
                               \"$schema\": \"http://json-schema.org/draft-07/schema#\"";
 
-/// Whether following what looks at the same value comes back to where it was. `true` in `colours`
-/// is a node under way, `false` one that is finished.
+/// Returns whether `node` leads to a reference cycle that never descends into the value, so that
+/// validation would not terminate. In `colours`, `true` marks a node being visited and `false` a
+/// finished one.
 fn ends_in_itself(
     node: &Node,
     targets: &BTreeMap<u128, Node>,
@@ -137,13 +141,14 @@ struct Compiler<'a> {
     salt: u128,
     depth: usize,
     patterns: &'a mut Patterns,
-    /// Targets of references that are finished.
+    /// Reference targets that are already compiled.
     done: BTreeMap<Place, Node>,
     /// The keys of `done`, in the order in which the first pass finished them.
     finished: Vec<Place>,
-    /// Targets being compiled, outermost first.
+    /// Reference targets being compiled, outermost first.
     open: Vec<Place>,
-    /// Where in `open` the current value begins: what is behind it is looked at on the same value.
+    /// Index in `open` from which the targets apply to the current JSON value rather than to an
+    /// enclosing one.
     in_place_from: usize,
     edges: Edges,
     recursive: BTreeSet<Place>,
@@ -154,7 +159,8 @@ struct Compiler<'a> {
     nodes: usize,
     /// Steps that all `unevaluatedProperties` have taken to find what their siblings evaluate.
     evaluation_steps: usize,
-    /// For `count_expansion`: the size of each subschema, and the sum so far.
+    /// Expanded size of each subschema, cached by `count_expansion`; `expanded` is the running
+    /// total.
     expansions: BTreeMap<Place, usize>,
     expanded: usize,
 }
@@ -170,8 +176,8 @@ fn step(place: &Place, key: &str) -> Place {
 }
 
 impl Compiler<'_> {
-    /// Compiles every target anew, with a reference to a cycle as its key. A target that is not part
-    /// of a cycle is finished before any that refers to it, so nothing recurses.
+    /// Recompiles every reference target, replacing references into a cycle with their key. Targets
+    /// outside cycles are compiled before those that refer to them, so nothing recurses.
     fn again(&mut self, keys: BTreeMap<Place, u128>) -> Result<(), SchemaError> {
         self.keys = keys;
         self.conditions.clear();
@@ -183,7 +189,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// The node for the target of a reference.
+    /// Returns the node for the target of a reference, compiling it on first use.
     fn reference(&mut self, target: &Place, from: &Place) -> Compiling {
         if let Some(key) = self.keys.get(target) {
             return Ok(node(Form::Ref(*key)));
@@ -231,7 +237,8 @@ impl Compiler<'_> {
         Ok(node)
     }
 
-    /// A schema that is looked at on a part of the value.
+    /// Compiles a subschema that applies to a child of the current value, such as a property or an
+    /// item.
     fn below(&mut self, place: &Place) -> Compiling {
         let outer = std::mem::replace(&mut self.in_place_from, self.open.len());
         let compiled = self.schema(place);
@@ -239,7 +246,7 @@ impl Compiler<'_> {
         compiled
     }
 
-    /// A schema, looked at on the current value.
+    /// Compiles a subschema that applies to the current value.
     fn schema(&mut self, place: &Place) -> Compiling {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -352,7 +359,8 @@ impl Compiler<'_> {
             let Some(value) = object.get(key) else { continue };
             let mut exclusive = key.starts_with("exclusive");
             if self.draft(place) == Draft::Draft4 {
-                // There `exclusiveMinimum` is a switch on `minimum`.
+                // In draft-04, `exclusiveMinimum` and `exclusiveMaximum` are booleans that modify
+                // the bound.
                 if exclusive {
                     continue;
                 }
@@ -365,7 +373,7 @@ impl Compiler<'_> {
                 return Err(invalid(&step(place, key), format!("`{value}` is not a number")));
             }
             let Some(at) = Ratio::of_value(value) else {
-                // Too long for exact arithmetic: equal ones are equal, others undecided.
+                // Too many digits for exact arithmetic: only identical bounds can be compared.
                 self.literal(parts, key, opaque(format!("{key} {value} {exclusive}")))?;
                 continue;
             };
@@ -579,7 +587,8 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Keywords whose meaning depends on what other keywords have looked at, or on the way here.
+    /// Compiles the keywords whose meaning depends on sibling keywords (`unevaluated*`) or on the
+    /// dynamic scope (`$dynamicRef`, `$recursiveRef`).
     fn unmodelled(
         &mut self,
         object: &Map<String, Value>,
@@ -602,7 +611,8 @@ impl Compiler<'_> {
             {
                 continue;
             }
-            // Alone, it says what `additionalProperties` says.
+            // Without these siblings, `unevaluatedProperties` is equivalent to
+            // `additionalProperties`.
             let alone = ![
                 "allOf",
                 "anyOf",
@@ -638,7 +648,8 @@ impl Compiler<'_> {
                 self.literal(parts, key, form)?;
                 continue;
             }
-            // What counts as evaluated depends on the whole schema, so equality does too.
+            // Which items count as evaluated depends on the sibling keywords, so they are part of
+            // the node's identity.
             let whole = all(parts.clone()).id;
             let form = Form::Opaque {
                 keyword: format!("{key} in {whole:x}"),

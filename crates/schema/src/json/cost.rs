@@ -1,7 +1,8 @@
-//! What validating costs, before it is done: schemas that look at a value from many places, or that
-//! recurse from more than one, multiply with the nesting of the value.
+//! Estimates the cost of validating a JSON payload before the validator runs. Schemas that apply
+//! many subschemas to one value, or recurse along several paths, can take time exponential in the
+//! payload's nesting.
 //!
-//! Law: [`affordable`] itself costs no more than the limit it is given.
+//! Invariant: [`is_within_budget`] itself does no more work than the limit it is given.
 
 use super::JsonSchema;
 use super::node::{Form, Node, NodeBody};
@@ -9,8 +10,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How many places of the schema there are when every reference is written out; `None` when that
-/// has no end, or when a pattern backtracks and so has to be run to know its cost.
+/// Returns the number of schema nodes with all references expanded. Returns `None` if the schema is
+/// recursive or has a backtracking pattern, whose cost is known only by running it.
 pub(crate) fn weight(root: &Node) -> Option<u64> {
     fn of(node: &Node, known: &mut BTreeMap<*const NodeBody, Option<u64>>) -> Option<u64> {
         let at = Arc::as_ptr(node);
@@ -52,8 +53,8 @@ pub(crate) fn weight(root: &Node) -> Option<u64> {
     of(root, &mut BTreeMap::new())
 }
 
-/// Whether validating `value` stays within `work_max` steps, found by walking as a validator would
-/// and counting instead of judging.
+/// Returns whether validating `value` takes at most `work_max` steps, by traversing it as the
+/// validator would and counting.
 pub(crate) fn affordable(schema: &JsonSchema, value: &Value, work_max: u64) -> bool {
     let mut count = Count { targets: &schema.targets, left: work_max };
     count.node(&schema.root, value).is_some()

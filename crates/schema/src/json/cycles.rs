@@ -1,32 +1,33 @@
-//! Names the recursive parts of a definition by their content, so that a part that two versions
-//! share is the same node in both.
+//! Assigns content-based keys to the recursive parts of a JSON Schema, so that a part shared by two
+//! versions is the same node in both.
 //!
-//! Invariant: two targets have the same key only if they, and every target that they can reach, have
-//! the same location and the same content.
+//! Invariant: two reference targets have the same key only if they, and every target reachable from
+//! them, have the same location and content.
 
 use super::documents::Place;
 use super::node::Node;
 use crate::fingerprint::short;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The targets that each reference target refers to, in the order in which they were compiled.
+/// The `$ref` graph: for each reference target, the targets it refers to, in compilation order.
 pub(super) type Edges = BTreeMap<Place, Vec<Place>>;
 
-/// The strongly connected components of the references; each comes after those that it refers to.
+/// The strongly connected components of the `$ref` graph, each listed after those it refers to.
 pub(super) struct Components<'a> {
     edges: &'a Edges,
     sorted: Vec<BTreeSet<&'a Place>>,
 }
 
 impl<'a> Components<'a> {
-    /// Runs Tarjan's algorithm. It recurses as the compiler did, so its depth has the same bound.
+    /// Finds the components with Tarjan's algorithm. Recursion follows the compiler's path, so the
+    /// same depth limit bounds it.
     pub(super) fn find(root: &'a Place, edges: &'a Edges) -> Components<'a> {
         let mut components = Components { edges, sorted: Vec::new() };
         components.visit(root, &mut Vec::new(), &mut BTreeMap::new());
         components
     }
 
-    /// Returns the lowest stack index that `place` reaches.
+    /// Visits `location` depth-first and returns the lowest stack index reachable from it.
     fn visit(
         &mut self,
         place: &'a Place,
@@ -59,13 +60,14 @@ impl<'a> Components<'a> {
         members.len() > 1 || members.iter().any(|place| self.successors(place).contains(place))
     }
 
-    /// Returns a key for each recursive target that depends on its location alone.
+    /// Returns a key for each recursive reference target, derived only from its location.
     pub(super) fn location_keys(&self) -> BTreeMap<Place, u128> {
         let cycles = self.sorted.iter().filter(|members| self.is_cycle(members));
         cycles.flatten().map(|place| ((*place).clone(), location_key(place))).collect()
     }
 
-    /// Returns the final keys. `nodes` has every target, compiled with [`Self::location_keys`].
+    /// Returns a content-based key for each recursive reference target. `nodes` must hold every
+    /// target, compiled with [`Self::location_keys`].
     pub(super) fn content_keys(&self, nodes: &BTreeMap<Place, Node>) -> BTreeMap<Place, u128> {
         let mut digests: BTreeMap<&Place, u128> = BTreeMap::new();
         let mut keys = BTreeMap::new();

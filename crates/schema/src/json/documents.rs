@@ -1,6 +1,6 @@
-//! The document and those it refers to, with every place that has a name of its own.
-//!
-//! Law: what is not in the document or in the registry does not exist; nothing is fetched.
+//! Collects a JSON Schema and the documents it references, and indexes their `$id`s and anchors.
+//! References resolve only within these documents or through the schema registry, never over the
+//! network.
 
 use crate::error::SchemaError;
 use crate::limits::{Origin, REFERENCES_LEN_MAX, REFERENCES_MAX};
@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use super::canonical::{DATA, NAME_MAPS};
 use super::text;
 
-/// Bytes of the JSON pointers and base URIs of all values. A long key is repeated in every pointer
-/// below it.
+/// Maximum total bytes of the JSON pointers and base URIs of all values in a definition. A long key
+/// is repeated in every pointer below it.
 const POINTERS_LEN_MAX: usize = 64 << 20;
 
-/// Which rules a document follows.
+/// The JSON Schema draft that a document follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Draft {
     Draft4,
@@ -62,18 +62,18 @@ impl Draft {
         }
     }
 
-    /// Whether `$ref` silences its neighbours, and other ways of the older drafts.
+    /// Returns whether this is draft-07 or earlier, where keywords next to `$ref` are ignored.
     pub(crate) fn is_old(self) -> bool {
         self <= Draft::Draft7
     }
 
-    /// Whether a list under `items` describes a tuple.
+    /// Returns whether an array under `items` describes a tuple in this draft.
     pub(crate) fn has_item_lists(self) -> bool {
         self != Draft::Draft202012
     }
 }
 
-/// A place in one of the documents.
+/// A location in a JSON Schema: a document index and a JSON pointer into that document.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) document: usize,
@@ -83,11 +83,11 @@ pub(crate) struct Place {
 pub(crate) struct Documents {
     texts: Vec<(String, Value)>,
     draft: Draft,
-    /// Absolute URI without fragment → where that resource starts.
+    /// Location of each schema resource, by absolute URI without fragment.
     resources: BTreeMap<String, Place>,
-    /// Where a resource starts → its URI.
+    /// Base URI of each schema resource, by location.
     bases: BTreeMap<Place, String>,
-    /// URI of the resource and anchor → place.
+    /// Location of each anchor, by (resource URI, anchor name).
     anchors: BTreeMap<(String, String), Place>,
     dynamic_anchors: BTreeMap<String, Vec<Place>>,
     has_recursive_anchor: bool,
@@ -126,7 +126,8 @@ impl Documents {
                 .into_iter()
                 .find_map(|name| references.definition(name).map(|bytes| (name, bytes)));
             let Some((_, bytes)) = found else {
-                // A metaschema is known to every validator; comparing against one is undecided.
+                // Validators have the metaschemas built in. A comparison that involves one is
+                // undecided.
                 if uri.contains("json-schema.org/draft") {
                     continue;
                 }
@@ -157,7 +158,8 @@ impl Documents {
         Ok(documents)
     }
 
-    /// Adds a document and gives what it refers to: where, resolved URI, text of the reference.
+    /// Indexes a document and returns its external references as (location, resolved URI, reference
+    /// text).
     fn enter(&mut self, uri: String, value: Value) -> Vec<(Place, String, String)> {
         let document = self.texts.len();
         let place = Place { document, pointer: String::new() };
@@ -242,14 +244,16 @@ impl Documents {
         self.draft
     }
 
-    /// Returns the draft that the document of `place` names, or else that of the first document.
+    /// Returns the draft declared by the document that contains `location`, or else that of the
+    /// root document.
     pub(crate) fn draft_at(&self, place: &Place) -> Draft {
         let document = &self.texts[place.document].1;
         document.get("$schema").and_then(|_| Draft::of(document).ok()).unwrap_or(self.draft)
     }
 
-    /// Returns `id` only below a draft-04 definition: identifiers decide under which URI a referenced
-    /// document enters the fingerprint, and stored fingerprints of later drafts must not change.
+    /// Returns the identifier keyword: `id` if both this document and the root are draft-04,
+    /// otherwise `$id`. Identifiers decide under which URI a referenced document enters the
+    /// fingerprint, and stored fingerprints of later drafts must not change.
     fn id_keyword(&self, place: &Place) -> &'static str {
         if self.draft.max(self.draft_at(place)) == Draft::Draft4 { "id" } else { "$id" }
     }
@@ -262,12 +266,12 @@ impl Documents {
         self.texts.get(place.document)?.1.pointer(&place.pointer)
     }
 
-    /// The documents besides the first, by URI.
+    /// Returns the referenced documents (all but the root), by URI.
     pub(crate) fn external(&self) -> BTreeMap<String, Value> {
         self.texts.iter().skip(1).cloned().collect()
     }
 
-    /// Where a reference written at `from` leads.
+    /// Resolves a `$ref` written at `from` to the location of its target.
     pub(crate) fn resolve(&self, from: &Place, reference: &str) -> Option<Place> {
         let (uri, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         let base = self.base(from);
@@ -284,7 +288,7 @@ impl Documents {
         self.value(&place).is_some().then_some(place)
     }
 
-    /// Where a `$dynamicRef` leads, if that does not depend on how one got there.
+    /// Resolves a `$dynamicRef`. Returns `None` if its target depends on the dynamic scope.
     pub(crate) fn resolve_dynamic(&self, from: &Place, reference: &str) -> Option<Place> {
         let anchor = reference.split_once('#').map_or("", |(_, anchor)| anchor);
         match self.dynamic_anchors.get(anchor).map(Vec::as_slice) {
@@ -331,7 +335,7 @@ fn pointers_len(value: &Value, prefix_len: usize) -> usize {
     }
 }
 
-/// One step of a JSON pointer.
+/// Escapes one JSON pointer segment.
 pub(crate) fn escape(step: &str) -> String {
     step.replace('~', "~0").replace('/', "~1")
 }
@@ -354,7 +358,7 @@ pub(super) fn unescape_uri(fragment: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Resolves a reference against a base, as far as schema ids need it.
+/// Resolves a URI reference against a base URI, covering only the cases that schema IDs need.
 fn join(base: &str, reference: &str) -> String {
     let has_scheme = reference.split_once(':').is_some_and(|(scheme, _)| {
         !scheme.is_empty() && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))

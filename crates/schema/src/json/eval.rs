@@ -1,7 +1,6 @@
-//! Whether one value belongs to a node: the solver's own check of its candidates.
-//!
-//! Three answers: yes, no, or unknown where a keyword is not modelled. The judge of a witness is
-//! the validator, not this.
+//! Evaluates a JSON value against a constraint node, so that the solver can check its candidates.
+//! The result is true, false, or unknown where a keyword is not modelled. Counterexamples shown to
+//! users are confirmed separately by the real validator.
 
 use super::node::{Form, Node, Props, TypeSet};
 use super::pattern::{COMPARE_MATCH_STEPS_MAX, Pattern};
@@ -10,7 +9,8 @@ use super::text;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Evaluates with a bound on the work; running out is "unknown".
+/// Evaluates JSON values against constraint nodes within a work budget. The result is unknown
+/// (`None`) once the budget is exhausted.
 pub(crate) struct Eval<'a> {
     pub(crate) targets: &'a [&'a BTreeMap<u128, Node>],
     pub(crate) work_left: u64,
@@ -149,7 +149,8 @@ impl Props {
         self.select(name, |pattern| Some(pattern.matches_name(name))).unwrap_or_default()
     }
 
-    /// As [`Props::of_name`], with a matcher that may give up.
+    /// Returns the schemas that apply to property `name`, using `matches` for patterns. Returns
+    /// `None` if `matches` gives up.
     pub(crate) fn select(
         &self,
         name: &str,

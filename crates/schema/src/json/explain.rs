@@ -1,9 +1,9 @@
-//! From "not included" to a list of what is not: every part of the reader's schema that the writer
-//! can break, with its place and a document that breaks it.
+//! Explains a JSON Schema incompatibility: lists each part of the reader schema that the writer's
+//! data can violate, with its location and a witness (a counterexample document). The schema is
+//! split along `allOf`, references, properties and items, and each part is checked separately.
 //!
-//! A schema is an intersection, so it is taken apart along `allOf`, references, properties and
-//! items, and each part is asked alone. Law: a witness is shown only when the writer's validator
-//! accepts it and the reader's refuses it; without one the part is reported as undecided.
+//! Invariant: a witness is reported only if the writer's validator accepts it and the reader's
+//! rejects it. Otherwise the part is reported as undecided.
 
 use super::JsonSchema;
 use super::documents::escape;
@@ -15,11 +15,11 @@ use danube_core::schema::JsonLevel;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Parts that are looked at.
+/// Maximum number of parts of the reader schema that are checked separately.
 const PARTS_MAX: usize = 1_500;
-/// Steps for one part, once the whole is known to be wrong.
+/// Solver steps allowed for one part of a reader schema that failed the check as a whole.
 const PART_WORK_MAX: u64 = COMPARE_WORK_MAX / 4;
-/// Steps for all parts together.
+/// Solver steps allowed for all parts of the reader schema together.
 const PARTS_WORK_MAX: u64 = COMPARE_WORK_MAX;
 
 pub(crate) fn read(
@@ -58,7 +58,7 @@ pub(crate) fn read(
     }
 }
 
-/// One step into the value.
+/// One segment of a path into a JSON value.
 #[derive(Clone)]
 enum Step {
     Property(String),
@@ -73,7 +73,7 @@ struct Parts<'a, 'f> {
     solver: Solver<'a>,
     findings: &'a mut Findings<'f>,
     steps: Vec<Step>,
-    /// Recursive references that are being looked into.
+    /// Keys of the recursive references currently being followed.
     followed: BTreeSet<u128>,
     looked_at: usize,
     work_left: u64,
@@ -81,7 +81,7 @@ struct Parts<'a, 'f> {
 }
 
 impl Parts<'_, '_> {
-    /// Looks at one part of the reader's schema; says whether something was reported.
+    /// Checks one part of the reader schema and returns whether an incompatibility was reported.
     fn part(&mut self, part: &Node, location: &str) -> bool {
         if matches!(part.form, Form::True) {
             return false;
@@ -174,7 +174,8 @@ impl Parts<'_, '_> {
         self.steps.pop();
     }
 
-    /// Whether the writer allows a value that breaks `part` at the place that `steps` lead to.
+    /// Searches for a value that the writer schema allows and that violates `part` at the path in
+    /// `steps`.
     fn ask(&mut self, part: &Node) -> Found {
         self.looked_at += 1;
         if self.looked_at > PARTS_MAX || self.reported >= FAULTS_MAX || self.work_left == 0 {
@@ -240,7 +241,7 @@ impl Parts<'_, '_> {
     }
 }
 
-/// The keyword that a location ends in.
+/// Returns the keyword at the end of a schema location.
 fn keyword(location: &str) -> &str {
     let mut steps = location.rsplit('/');
     let last = steps.next().unwrap_or("");
@@ -276,7 +277,7 @@ fn sentence(keyword: &str, detail: &str) -> String {
     }
 }
 
-/// What stands at a keyword location, local references followed.
+/// Returns the JSON value at a keyword location, following local references.
 fn lookup<'v>(definition: &'v Value, location: &str) -> Option<&'v Value> {
     let mut at = definition;
     for step in location.split('/').skip(1) {

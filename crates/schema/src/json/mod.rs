@@ -36,16 +36,16 @@ use node::Node;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A parsed definition.
+/// A parsed and compiled JSON Schema.
 pub(crate) struct JsonSchema {
     definition: Value,
     draft: Draft,
     canonical: String,
     root: Node,
-    /// What recursive references point to, by key.
+    /// Targets of recursive references, by key.
     targets: BTreeMap<u128, Node>,
-    /// An upper bound of how often the schema looks at one value; `None` when it is recursive or
-    /// has a pattern that backtracks.
+    /// Upper bound on the validation steps per JSON value; `None` if the schema is recursive or has
+    /// a backtracking pattern.
     weight: Option<u64>,
     validator: jsonschema::Validator,
 }
@@ -75,7 +75,8 @@ impl JsonSchema {
         })
     }
 
-    /// Sorted keys, no documentation, the referred documents after it.
+    /// Returns the canonical form: sorted keys and no documentation, followed by the referenced
+    /// documents.
     pub(crate) fn canonical(&self) -> &str {
         &self.canonical
     }

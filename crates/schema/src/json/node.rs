@@ -1,9 +1,8 @@
-//! The small algebra that every JSON Schema is brought into.
+//! The constraint nodes that JSON Schemas are compiled to. Each node denotes a set of JSON values.
 //!
-//! A node is a set of JSON values. Every keyword becomes a literal that speaks of one type only and
-//! lets every other type through, so that a schema is the intersection of its literals and the
-//! negation of a literal says which type the value has. Nodes are named by their content: equal
-//! parts of two versions are the same node, and comparing them costs nothing.
+//! A keyword becomes a literal that constrains one JSON type and accepts all others, so a schema is
+//! the intersection of its literals and a negated literal fixes the value's type. Nodes are
+//! identified by a content hash, so parts shared by two versions compare equal at no cost.
 
 use super::pattern::Pattern;
 use super::ratio::Ratio;
@@ -13,7 +12,7 @@ use serde_json::Value;
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// Cheap to clone; equal content has an equal id.
+/// A compiled JSON Schema constraint. Cheap to clone; nodes with equal content have equal IDs.
 pub(crate) type Node = Arc<NodeBody>;
 
 pub(crate) struct NodeBody {
@@ -24,15 +23,15 @@ pub(crate) struct NodeBody {
 pub(crate) enum Form {
     True,
     False,
-    /// Each part with the step of the keyword location that leads to it.
+    /// Intersection of constraints, each with its relative keyword location, such as `/allOf/0`.
     All(Vec<(String, Node)>),
     Any(Vec<Node>),
     One(Vec<Node>),
     Not(Node),
-    /// A `$ref` to a recursive target. The key stands for the target's content (see `cycles`).
+    /// A `$ref` to a recursive target, keyed by a hash of the target's content (see `cycles`).
     Ref(u128),
     Types(TypeSet),
-    /// Sorted by their text.
+    /// The values allowed by `enum` or `const`, sorted by their JSON text.
     Values(Vec<Value>),
     Min {
         at: Ratio,
@@ -63,12 +62,13 @@ pub(crate) enum Form {
     Required(String),
     Props(Props),
     Names(Node),
-    /// `unevaluatedProperties: inner`, which with its sibling keywords means the same as `model`.
+    /// `unevaluatedProperties: inner`. `model` is an equivalent node, given the sibling keywords.
     Unevaluated {
         model: Node,
         inner: Node,
     },
-    /// A keyword that the algebra does not model; equal ones are equal, others are undecided.
+    /// A keyword that the solver does not model. Identical ones compare equal; any other comparison
+    /// is undecided.
     Opaque {
         keyword: String,
         inner: Vec<Node>,
@@ -76,9 +76,10 @@ pub(crate) enum Form {
     },
 }
 
-/// `properties`, `patternProperties` and `additionalProperties`, which belong together.
+/// The `properties`, `patternProperties` and `additionalProperties` of one schema, which are
+/// evaluated together.
 pub(crate) struct Props {
-    /// Sorted by name.
+    /// The schemas under `properties`, sorted by property name.
     pub(crate) named: Vec<(String, Node)>,
     pub(crate) patterns: Vec<(Pattern, Node)>,
     pub(crate) rest: Node,
@@ -93,7 +94,7 @@ impl Props {
     }
 }
 
-/// The types of JSON, with numbers split in whole and other ones.
+/// A bit set of JSON types, with numbers split into integers and non-integers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TypeSet(pub(crate) u8);
 
@@ -107,7 +108,7 @@ impl TypeSet {
     pub(crate) const ARRAY: TypeSet = TypeSet(32);
     pub(crate) const OBJECT: TypeSet = TypeSet(64);
     pub(crate) const ALL: TypeSet = TypeSet(127);
-    /// The order in which witnesses are looked for.
+    /// Every single type, in the order in which the solver searches for a counterexample.
     pub(crate) const EACH: [TypeSet; 7] = [
         TypeSet::OBJECT,
         TypeSet::STRING,
@@ -163,7 +164,8 @@ impl TypeSet {
 }
 
 impl Form {
-    /// The types that a literal says something about.
+    /// Returns the JSON types that this constraint applies to; it accepts values of all other
+    /// types.
     pub(crate) fn speaks_of(&self) -> TypeSet {
         match self {
             Form::Min { .. } | Form::Max { .. } | Form::MultipleOf(_) => TypeSet::NUMBER,
@@ -183,7 +185,7 @@ impl Form {
     }
 }
 
-/// Makes a node and names it by its content.
+/// Creates a constraint node whose ID is a hash of its content.
 pub(crate) fn node(mut form: Form) -> Node {
     if let Form::Values(values) = &mut form {
         values.sort_by_cached_key(text::sorted);
@@ -200,7 +202,7 @@ pub(crate) fn node(mut form: Form) -> Node {
         Form::True => name.push_str("true"),
         Form::False => name.push_str("false"),
         Form::All(parts) => {
-            // Order does not matter for the set, so it does not for the name either.
+            // Sort the parts so that their order does not affect the ID.
             let mut ids: Vec<&Node> = parts.iter().map(|(_, node)| node).collect();
             ids.sort_by_key(|node| node.id);
             list("all", &mut ids.into_iter());
@@ -284,7 +286,7 @@ pub(crate) fn truth(holds: bool) -> Node {
     node(if holds { Form::True } else { Form::False })
 }
 
-/// The intersection without a needless layer.
+/// Returns the intersection of `parts`, omitting those that accept every value.
 pub(crate) fn all(mut parts: Vec<(String, Node)>) -> Node {
     parts.retain(|(_, node)| !matches!(node.form, Form::True));
     if parts.iter().any(|(_, node)| matches!(node.form, Form::False)) && parts.len() == 1 {

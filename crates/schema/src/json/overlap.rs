@@ -1,5 +1,5 @@
-//! A cheap proof that two schemas share no value: their types differ, their `enum` or `const` values
-//! do, or a required property tells them apart, as in a tagged union.
+//! A cheap test that two JSON Schemas are disjoint: their types differ, their `enum` or `const`
+//! values differ, or a required property distinguishes them, as in a tagged union.
 
 use super::node::{Form, Node, TypeSet};
 use super::text;
@@ -7,27 +7,27 @@ use crate::fingerprint::short;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Most nodes that are read for one outline, and most values or properties that it keeps.
+/// Maximum nodes read to build one schema outline, and maximum values or properties kept in it.
 const OUTLINE_LEN_MAX: usize = 256;
 
 type Targets<'a> = [&'a BTreeMap<u128, Node>];
 
-/// Facts that hold for every value of a schema.
+/// A summary of constraints that hold for every value of a schema.
 struct Outline {
     types: TypeSet,
-    /// Digests of all values, if they are listed.
+    /// Hashes of the allowed values, if the schema lists them with `enum` or `const`.
     values: Option<BTreeSet<u128>>,
     required: BTreeSet<String>,
-    /// `Form::Props` nodes that apply.
+    /// The `Form::Props` nodes that apply to every value of the schema.
     properties: Vec<Node>,
 }
 
-/// Outlines by node id.
+/// Cache of schema outlines, by node ID.
 #[derive(Default)]
 pub(super) struct Outlines(BTreeMap<u128, Arc<Outline>>);
 
 impl Outlines {
-    /// Returns the types that a value of both `a` and `b` can have, or more.
+    /// Returns a superset of the JSON types that a value matching both `a` and `b` can have.
     pub(super) fn overlap(&mut self, a: &Node, b: &Node, targets: &Targets<'_>) -> TypeSet {
         let (a, b) = (self.of(a, targets), self.of(b, targets));
         let types = shared_types(&a, &b);

@@ -19,21 +19,22 @@ use fancy_regex::Expr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Largest automaton of one pattern, in bytes.
+/// Maximum size in bytes of the automaton for one regex pattern.
 pub(crate) const AUTOMATON_LEN_MAX: usize = 1 << 20;
-/// Estimated bytes of all automata of one definition. Further patterns use the backtracking matcher.
+/// Budget in estimated bytes for all regex automata of one definition. Patterns beyond it use the
+/// backtracking matcher.
 const AUTOMATA_LEN_MAX: usize = 8 << 20;
-/// Estimated bytes of the patterns of `patternProperties`, which the validator compiles itself.
+/// Maximum estimated bytes of the `patternProperties` regexes, which the validator compiles itself.
 const NAME_PATTERNS_LEN_MAX: usize = 8 << 20;
-/// Estimated bytes of the distinct character classes of one definition.
+/// Maximum estimated bytes of the distinct regex character classes of one definition.
 const CLASSES_LEN_MAX: usize = 32 << 20;
-/// Estimated bytes of the largest pattern that is compared with a different one.
+/// Maximum estimated bytes of a regex that a compatibility check compares with a different regex.
 const COMPARED_LEN_MAX: usize = 4 << 20;
-/// Most distinct patterns in one definition.
+/// Maximum number of distinct regex patterns in one definition.
 const PATTERNS_MAX: usize = 1_024;
-/// Most steps of one match on the backtracking matcher.
+/// Maximum steps for one match on the backtracking regex matcher.
 pub(crate) const MATCH_STEPS_MAX: u64 = 5_000_000;
-/// Most steps of one such match while two schemas are compared.
+/// Maximum steps for one backtracking regex match during a compatibility check.
 pub(crate) const COMPARE_MATCH_STEPS_MAX: u64 = 20_000;
 
 /// Estimated bytes of automaton for a Unicode property such as `\p{L}`.
@@ -43,7 +44,7 @@ const WIDE_CLASS_LEN: usize = 1_000;
 /// Estimated bytes of automaton for one byte of pattern text.
 const LITERAL_LEN: usize = 32;
 
-/// A compiled pattern; cheap to clone.
+/// A compiled JSON Schema regex pattern. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Pattern {
     pub(crate) text: Arc<str>,
@@ -64,12 +65,13 @@ enum Engine {
 /// A regular expression in Rust syntax that matches every string that its pattern matches.
 pub(crate) struct Regular {
     pub(crate) syntax: String,
-    /// It matches no other string.
+    /// Whether `syntax` matches exactly the pattern's strings rather than a superset.
     pub(crate) is_exact: bool,
 }
 
 impl Pattern {
-    /// Searches `text` and subtracts the steps taken. Returns `None` when they run out.
+    /// Returns whether the pattern matches anywhere in `text`, or `None` if `steps_left` runs out.
+    /// Subtracts the steps taken.
     pub(crate) fn is_match(&self, text: &str, steps_left: &mut u64) -> Option<bool> {
         match &self.compiled.engine {
             Engine::Automaton(regex) => {
@@ -101,13 +103,14 @@ impl Pattern {
         matches!(self.compiled.engine, Engine::Backtracking(_))
     }
 
-    /// Returns the form that comparisons work on, unless it is too large for them.
+    /// Returns the regular form of the pattern for compatibility checks, or `None` if it is too
+    /// large to compare.
     pub(crate) fn regular(&self) -> Option<&Regular> {
         (self.compiled.estimated_len <= COMPARED_LEN_MAX).then_some(&self.compiled.regular)
     }
 }
 
-/// The patterns of one definition.
+/// Compiles and caches the regex patterns of one definition, and enforces their size limits.
 pub(crate) struct Patterns {
     origin: Origin,
     by_text: BTreeMap<String, Pattern>,
@@ -159,7 +162,8 @@ impl Patterns {
         Ok(pattern)
     }
 
-    /// Returns the compiled key of `patternProperties`.
+    /// Compiles a regex that is a key of `patternProperties`, charging it to the size limit for
+    /// such keys.
     pub(crate) fn get_for_names(
         &mut self,
         text: &str,
@@ -172,7 +176,7 @@ impl Patterns {
         Ok(pattern)
     }
 
-    /// Counts one more copy of `pattern` that the validator compiles.
+    /// Charges the size limit for one more copy of `pattern` that the validator will compile.
     pub(crate) fn count_name_pattern(&mut self, pattern: &Pattern) -> Result<(), SchemaError> {
         self.name_patterns_len =
             self.name_patterns_len.saturating_add(pattern.compiled.estimated_len);

@@ -1,4 +1,5 @@
-//! Exact numbers for bounds and multiples; JSON's decimals are fractions, and floats would lie.
+//! Exact rational arithmetic for JSON Schema bounds and `multipleOf`, where floating point would
+//! give wrong results.
 
 use serde_json::{Number, Value};
 use std::cmp::Ordering;
@@ -22,7 +23,8 @@ impl Ratio {
         Some(Ratio { num: num / divisor * den.signum(), den: den.abs() / divisor })
     }
 
-    /// Exactly what the number's text says, where 38 digits are enough for it.
+    /// Converts a JSON number exactly from its decimal text. Returns `None` if it needs more than
+    /// about 38 digits.
     pub(crate) fn of(number: &Number) -> Option<Ratio> {
         let text = number.to_string();
         let (digits, exponent) = match text.split_once(['e', 'E']) {
@@ -82,7 +84,7 @@ impl Ratio {
         Some(self.div(step)?.is_whole())
     }
 
-    /// The smallest number that is a multiple of both.
+    /// Returns the least common multiple, or `None` on overflow.
     pub(crate) fn lcm(self, other: Ratio) -> Option<Ratio> {
         let (left, right) = (self.num.checked_mul(other.den)?, other.num.checked_mul(self.den)?);
         let shared = gcd(left.abs(), right.abs());
@@ -93,7 +95,8 @@ impl Ratio {
         Some(self.num.checked_mul(other.den)?.cmp(&other.num.checked_mul(self.den)?))
     }
 
-    /// As JSON: whole where it is whole, else the nearest double; whoever uses it reads that back.
+    /// Converts to a JSON integer if possible, otherwise to the nearest double. Callers must
+    /// recheck the result, which may be rounded.
     pub(crate) fn to_value(self) -> Option<Value> {
         if self.den == 1 {
             if let Ok(small) = i64::try_from(self.num) {

@@ -1,28 +1,28 @@
-//! Patterns together: is there a string of a given length that matches some patterns and does not
-//! match others?
+//! Searches for a string within length bounds that matches some regex patterns and does not match
+//! others.
 //!
-//! The patterns become automata over classes of characters, and their product is searched breadth
-//! first, so the witness is a shortest one. A pattern without an exact automaton (look-around, word
-//! boundaries, very large classes) is widened or left out: "empty" is then still proved, but the caller
-//! has to check a string that is found. Products that grow too large are given up as undecided.
+//! The product of the patterns' automata is searched breadth-first, so the result is a shortest
+//! such string. A pattern without an exact automaton (look-around, word boundaries, very large
+//! classes) is widened or omitted: an empty result is still a proof, but the caller must check a
+//! string that is found. If the product grows too large, the result is undecided.
 
 use super::pattern::Pattern;
 use regex_syntax::hir::{Class, Hir, HirKind, Look};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// States of one automaton.
+/// Maximum number of states in the automaton of one regex.
 const STATES_MAX: usize = 3_000;
-/// Classes of characters that no pattern tells apart.
+/// Maximum number of character equivalence classes in one search.
 const CLASSES_MAX: usize = 400;
-/// States of the product.
+/// Maximum number of states explored in the product automaton.
 const PRODUCT_MAX: usize = 6_000;
-/// Lengths are counted up to here.
+/// Largest string length bound that the search tracks.
 const LENGTH_MAX: u64 = 300;
 
-/// States of an automaton that are visited in the time of one step of the solver.
+/// Number of automaton state visits charged as one solver step.
 const VISITS_PER_STEP: u64 = 16;
 
-/// What a search came to.
+/// The result of searching for a string that satisfies a set of regex and length constraints.
 pub(crate) enum Search {
     Found(String),
     Empty,
@@ -35,11 +35,11 @@ pub(crate) struct Wanted<'a> {
     pub(crate) len_min: u64,
     pub(crate) len_max: Option<u64>,
     pub(crate) excluded: &'a BTreeSet<String>,
-    /// Punctuation is tried before letters and digits.
+    /// Whether to try punctuation before letters and digits.
     pub(crate) punctuation_first: bool,
 }
 
-/// Searches, and subtracts the steps taken from `work_left`.
+/// Searches for a string that satisfies `query`, and subtracts the steps taken from `work_left`.
 pub(crate) fn search(wanted: &Wanted<'_>, work_left: &mut u64) -> Search {
     let mut visits_left = work_left.saturating_mul(VISITS_PER_STEP);
     let found = try_search(wanted, &mut visits_left);
@@ -114,7 +114,8 @@ fn try_search(wanted: &Wanted<'_>, visits_left: &mut u64) -> Option<Search> {
     Some(Search::Empty)
 }
 
-/// One character for each class that the automata tell apart; friendly ones where there is a choice.
+/// Returns one representative for each character class that the automata distinguish, preferring
+/// readable characters.
 fn samples(automata: &[Automaton], excluded: &BTreeSet<String>) -> Option<Vec<char>> {
     let mut bounds = BTreeSet::from([0_u32, 0xD800, 0xE000]);
     for char in excluded.iter().flat_map(|word| word.chars()) {
@@ -146,7 +147,8 @@ fn samples(automata: &[Automaton], excluded: &BTreeSet<String>) -> Option<Vec<ch
     Some(chars)
 }
 
-/// The excluded words as a tree, so that leaving one out does not hide the others.
+/// A trie of the excluded strings, which lets the search tell them from other strings that reach
+/// the same automaton states.
 struct Words(Vec<(BTreeMap<char, usize>, bool)>);
 
 impl Words {
@@ -182,7 +184,7 @@ impl Words {
 type StateId = usize;
 
 enum State {
-    /// A character of the ranges leads on.
+    /// Moves to the given state on any character in the ranges.
     Class(Vec<(u32, u32)>, StateId),
     Split(Vec<StateId>),
     AtStart(StateId),
@@ -195,11 +197,12 @@ struct Automaton {
     first: StateId,
 }
 
-/// Where an automaton may be. A pattern may begin anywhere, so `first` is always among the states.
+/// The active states of a regex automaton. A match may start anywhere, so the start state is
+/// re-entered at every character.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Set {
     states: BTreeSet<StateId>,
-    /// It has matched already, and nothing can take that back.
+    /// Whether the pattern has already matched, whatever input follows.
     matched: bool,
 }
 
@@ -216,7 +219,7 @@ impl Automaton {
         (self.states.len() <= STATES_MAX).then_some(self.states.len() - 1)
     }
 
-    /// Builds backwards: what comes after is known, what is returned leads to it.
+    /// Adds the states for `hir`, ending in `next`, and returns their entry state.
     fn add(&mut self, hir: &Hir, next: StateId) -> Option<StateId> {
         match hir.kind() {
             HirKind::Empty => Some(next),
@@ -310,7 +313,8 @@ impl Automaton {
         set
     }
 
-    /// Follows everything that needs no character; states that wait for one, or for the end, stay.
+    /// Adds the epsilon closure of state `at` to `set`, keeping the states that wait for a
+    /// character or the end of input.
     fn enter(&self, set: &mut Set, at: StateId, at_start: bool) {
         let mut todo = vec![at];
         let mut visited = BTreeSet::new();
@@ -330,7 +334,7 @@ impl Automaton {
         }
     }
 
-    /// Whether the text that led here matches, now that it ends.
+    /// Returns whether the pattern matches if the input ends in the states of `set`.
     fn accepts(&self, set: &Set, empty: bool) -> bool {
         if set.matched {
             return true;

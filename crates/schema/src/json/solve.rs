@@ -1,13 +1,14 @@
-//! Is there a value that meets these goals? A tableau over the algebra of [`node`](super::node).
+//! A tableau solver that decides whether any JSON value satisfies a set of goals, where a goal is a
+//! [`node`](super::node) that must or must not match. A value that matches the writer schema but
+//! not the reader schema is a witness of incompatibility.
 //!
-//! Goals are nodes with a sign. They are taken apart until only literals are left; alternatives
-//! branch. For each type that a branch leaves open, `scalar`, `array` and `object` look for a value,
-//! the latter two by asking the same question about parts. "Writer and not reader" has no value
-//! exactly when the reader takes everything that the writer allows, and a value is the witness.
+//! Goals are expanded into literals, branching on alternatives. `scalar`, `array` and `object` then
+//! construct a value of each type that remains possible. Values are finite, so a query that recurs
+//! inside itself is assumed unsatisfiable; results that rely on this are provisional until the
+//! outer query is unsatisfiable too.
 //!
-//! Law: `No` is proved, `Yes` carries a value, everything else is `Unsure` with a reason; the work is
-//! bounded. Values are finite, so a question that comes up inside itself adds nothing and is `No`
-//! there; an answer that relies on this is provisional until the outer question is `No` too.
+//! Invariant: `No` is a proof, `Yes` carries a value, and anything else is `Unsure` with a reason.
+//! Work is bounded.
 
 mod array;
 mod choice;
@@ -23,15 +24,15 @@ use choice::Choice;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Deepest nesting of a witness.
+/// Maximum nesting depth of a value that the solver constructs.
 const DEPTH_MAX: usize = 40;
 
-/// The answer.
+/// Whether a JSON value exists that satisfies the solver's goals.
 #[derive(Clone, Debug)]
 pub(crate) enum Found {
     No,
     Yes(Value),
-    /// Why, and a value that may do.
+    /// The solver could not decide. Holds the reason and possibly an unconfirmed candidate value.
     Unsure(&'static str, Option<Value>),
 }
 
@@ -41,14 +42,15 @@ impl Found {
     }
 }
 
-/// Whose goal it is; the lenient level asks.
+/// The schema that a solver goal comes from. The lenient compatibility level treats the two
+/// differently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Side {
     Writer,
     Reader,
 }
 
-/// A node that the value has to be in, or must not be in.
+/// A constraint that the value must match (`positive`) or must not match.
 #[derive(Clone)]
 pub(crate) struct Goal {
     pub(crate) node: Node,
@@ -73,11 +75,11 @@ pub(crate) struct Solver<'a> {
     lenient: bool,
     work_left: u64,
     known: BTreeMap<Vec<Key>, Found>,
-    /// Questions under way, outermost first.
+    /// Queries being solved, outermost first.
     open: Vec<Vec<Key>>,
-    /// The outermost question that an answer since then took for granted.
+    /// Index of the outermost open query that the current result assumed to be unsatisfiable.
     leaned_on: usize,
-    /// Questions that are `No` if the open question at this index is.
+    /// Queries that are unsatisfiable provided that the open query at the given index is.
     provisional: BTreeMap<Vec<Key>, usize>,
     /// The keys of `provisional`, oldest first.
     provisional_order: Vec<Vec<Key>>,
@@ -85,20 +87,20 @@ pub(crate) struct Solver<'a> {
     declared: BTreeMap<u128, std::sync::Arc<Declared>>,
 }
 
-/// What a node says of property names, looking at the same value only.
+/// The property names and patterns that a schema declares for an object, excluding nested objects.
 #[derive(Default)]
 struct Declared {
     names: BTreeSet<String>,
     patterns: Vec<Pattern>,
 }
 
-/// Literals gathered so far, and what is left to choose.
+/// One branch of the solver's search: the literals collected so far and the choices still open.
 #[derive(Clone)]
 struct Branch {
     types: TypeSet,
     signs: BTreeMap<u128, (bool, Side)>,
     literals: Vec<Goal>,
-    /// The intersections that the value is known to be in.
+    /// The intersection nodes that the value is known to match.
     within: Vec<Node>,
     choices: Vec<Choice>,
 }
@@ -119,7 +121,7 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// Whether a value meets all goals.
+    /// Searches for a JSON value that satisfies all `goals`.
     pub(crate) fn solve(&mut self, mut goals: Vec<Goal>) -> Found {
         goals.sort_by_key(Goal::key);
         goals.dedup_by_key(|goal| goal.key());
@@ -180,12 +182,12 @@ impl<'a> Solver<'a> {
         found
     }
 
-    /// A fresh allowance for a further question.
+    /// Resets the solver's work budget for the next query.
     pub(crate) fn allow(&mut self, work: u64) {
         self.work_left = work;
     }
 
-    /// What is left of it.
+    /// Returns the solver's remaining work budget.
     pub(crate) fn left(&self) -> u64 {
         self.work_left
     }
@@ -203,7 +205,8 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// Takes goals apart into the branch, then chooses, then looks for a value.
+    /// Expands the `pending` goals into `branch`, then resolves its choices and searches for a
+    /// value.
     fn expand(&mut self, mut pending: Vec<Goal>, mut branch: Branch, location: &[Goal]) -> Found {
         while let Some(goal) = pending.pop() {
             if !self.spend(1) {
@@ -254,7 +257,7 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// Only literals are left: a value of one of the types that are possible.
+    /// Searches for a value that satisfies a fully expanded branch, which has only literals left.
     fn settle(&mut self, branch: &Branch, location: &[Goal]) -> Found {
         let opaque = branch
             .literals
@@ -274,7 +277,7 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// The values are listed: try each.
+    /// Returns the first of the `enum` or `const` values that satisfies the branch.
     fn among(&mut self, values: &[Value], branch: &Branch) -> Found {
         let mut answer = Found::No;
         for value in values {
@@ -322,7 +325,8 @@ impl<'a> Solver<'a> {
         answer
     }
 
-    /// The candidates are all there are.
+    /// Returns the first candidate that satisfies `literals`. `candidates` must be exhaustive,
+    /// because no match counts as unsatisfiable.
     fn first_of(&mut self, candidates: &[Value], literals: &[Goal]) -> Found {
         let mut answer = Found::No;
         for value in candidates {
@@ -335,7 +339,8 @@ impl<'a> Solver<'a> {
         answer
     }
 
-    /// Whether a value meets the literals, opaque ones left aside.
+    /// Returns whether `value` satisfies `literals`, ignoring opaque ones; `None` if that is
+    /// unknown.
     fn meets(&mut self, value: &Value, literals: &[Goal]) -> Option<bool> {
         let mut eval = Eval { targets: &self.targets, work_left: self.work_left.min(20_000) };
         let before = eval.work_left;
@@ -421,7 +426,8 @@ const TOO_MUCH_WHY: &str = "the comparison takes more work than the limit allows
 const TOO_MUCH: Found = Found::Unsure(TOO_MUCH_WHY, None);
 const OPAQUE_WHY: &str = "a keyword is involved whose meaning depends on other keywords";
 
-/// The first reason counts; a value is better than none.
+/// Merges an undecided result into `answer`, keeping the earlier one only if it has a candidate
+/// value.
 fn better(answer: Found, why: &'static str, value: Option<Value>) -> Found {
     match answer {
         Found::Unsure(first, Some(known)) => Found::Unsure(first, Some(known)),
@@ -429,7 +435,7 @@ fn better(answer: Found, why: &'static str, value: Option<Value>) -> Found {
     }
 }
 
-/// Sorted goals: the same node with both signs.
+/// Returns whether the sorted `goals` require the same node both to match and not to match.
 fn contradicts(goals: &[Goal]) -> bool {
     goals
         .windows(2)
@@ -437,7 +443,7 @@ fn contradicts(goals: &[Goal]) -> bool {
 }
 
 impl Branch {
-    /// Notes the goal; `false` when the opposite is there already.
+    /// Records `goal` in the branch. Returns false if the branch already holds its negation.
     fn enter(&mut self, goal: &Goal) -> bool {
         match self.signs.insert(goal.node.id, (goal.positive, goal.side)) {
             Some((positive, _)) => positive == goal.positive,
@@ -445,7 +451,7 @@ impl Branch {
         }
     }
 
-    /// A cheap look whether an alternative can be right at all.
+    /// Returns false if a cheap check shows that `goal` contradicts the branch.
     fn allows(&self, goal: &Goal) -> bool {
         if self.signs.get(&goal.node.id).is_some_and(|(positive, _)| *positive != goal.positive) {
             return false;

@@ -1,4 +1,4 @@
-//! JSON text within bounds: length is checked by the caller, nesting here.
+//! Parses and normalizes JSON text. Nesting is limited here; the caller limits the length.
 
 use crate::error::SchemaError;
 use crate::limits::DEFINITION_NESTING_MAX;
@@ -16,12 +16,13 @@ pub(crate) fn parse(kind: SchemaType, definition: &[u8]) -> Result<Value, Schema
             max: DEFINITION_NESTING_MAX,
         });
     }
-    // Editors on one system put a mark before the text that JSON does not know.
+    // Some Windows editors write a byte order mark, which JSON does not allow.
     let definition = definition.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(definition);
     serde_json::from_slice(definition).map_err(|error| SchemaError::syntax(kind, error.to_string()))
 }
 
-/// The deepest nesting of brackets outside strings; a guess where the text is not JSON.
+/// Returns the maximum bracket nesting depth outside strings. Approximate if `text` is not valid
+/// JSON.
 pub(crate) fn nesting(text: &[u8]) -> usize {
     let (mut depth, mut deepest) = (0_usize, 0_usize);
     let (mut in_string, mut escaped) = (false, false);
@@ -42,7 +43,7 @@ pub(crate) fn nesting(text: &[u8]) -> usize {
     deepest
 }
 
-/// The value as text with sorted keys, whatever order the map type of this build keeps them in.
+/// Serializes `value` with sorted object keys, regardless of serde_json's `preserve_order` feature.
 pub(crate) fn sorted(value: &Value) -> String {
     match value {
         Value::Array(items) => {
@@ -63,8 +64,8 @@ pub(crate) fn sorted(value: &Value) -> String {
     }
 }
 
-/// The same value with every number that is whole written as a whole number, because JSON Schema
-/// takes `1.0` and `1` for equal.
+/// Returns `value` with integral floats converted to integers, because JSON Schema treats `1.0` and
+/// `1` as equal.
 pub(crate) fn whole_numbers(value: &Value) -> Value {
     match value {
         Value::Number(number) => Value::Number(whole(number)),

@@ -1,8 +1,9 @@
-//! Builds the `jsonschema` validator that checks payloads and confirms witnesses.
+//! Builds the `jsonschema` validator that checks payloads and confirms counterexamples.
 //!
-//! The validator gets a copy of each document in which the patterns are replaced. `pattern` runs on
-//! the patterns of this crate, so that each is compiled once and means the same in validation and in
-//! comparison. The keys of `patternProperties`, which cannot be taken over, are translated.
+//! The validator receives rewritten copies of the documents. `pattern` keywords use this crate's
+//! regex engine, so each is compiled once and behaves the same in validation and in compatibility
+//! checks. The keys of `patternProperties` cannot be delegated, so they are translated to Rust
+//! regex syntax.
 
 use super::canonical::{DATA, NAME_MAPS};
 use super::documents::{Documents, escape, unescape_uri};
@@ -14,7 +15,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Compiles the validator. Formats are annotations.
+/// Compiles the payload validator. `format` is treated as an annotation and is not validated.
 pub(super) fn build(
     root: &Value,
     documents: &Documents,
@@ -59,7 +60,7 @@ pub(super) fn build(
 
 #[derive(Default)]
 struct Rewriter {
-    /// The text of each `pattern` by the placeholder that stands for it.
+    /// The original text of each `pattern` keyword, by the placeholder that replaces it.
     patterns: BTreeMap<String, String>,
 }
 
@@ -111,8 +112,8 @@ fn name_pattern(pattern: &str) -> String {
     translate(pattern).unwrap_or_else(|_| pattern.to_owned())
 }
 
-/// Follows the translated keys of `patternProperties`, and percent-encodes the pointer: generators
-/// write names such as `List<Order>` into it as they are.
+/// Rewrites a `$ref` to match the translated `patternProperties` keys, and percent-encodes its
+/// pointer, because schema generators write names such as `List<Order>` unescaped.
 fn rewrite_reference(reference: &str) -> String {
     let Some((uri, pointer)) = reference.split_once("#/") else { return reference.to_owned() };
     let mut rewritten = format!("{uri}#");
@@ -132,7 +133,7 @@ fn rewrite_reference(reference: &str) -> String {
     rewritten
 }
 
-/// Makes an identifier a valid base URI. A fragment after its path becomes part of the path.
+/// Turns a schema `$id` into a valid base URI. A fragment after its path becomes part of the path.
 fn rewrite_id(id: &str) -> String {
     let (before, rest) = id.strip_prefix('#').map_or(("", id), |anchor| ("#", anchor));
     let (rest, after) = rest.strip_suffix('#').map_or((rest, ""), |base| (base, "#"));
@@ -165,7 +166,8 @@ impl Keyword for PatternKeyword {
     }
 }
 
-/// Hands the validator what was gathered beforehand, and nothing else.
+/// Serves the validator the referenced documents already loaded from the registry, so that it
+/// fetches nothing.
 struct FromRegistry(Arc<BTreeMap<String, Value>>);
 
 impl jsonschema::Retrieve for FromRegistry {

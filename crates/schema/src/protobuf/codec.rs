@@ -1,6 +1,5 @@
-//! The root message as JSON and back, by Protobuf's own JSON mapping.
-//!
-//! Law: a name that the message does not have is an error, not left out in silence.
+//! Converts a schema's root message to and from JSON, using the standard Protobuf JSON mapping. An
+//! unknown JSON field is an error.
 
 use super::ProtobufSchema;
 use crate::error::PayloadFault;
@@ -20,7 +19,7 @@ pub(super) fn decode(
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<Value, PayloadFault> {
-    // First within our bounds, so that what follows is in proportion to the payload.
+    // Validate within the limits first, so that decoding takes work proportional to the payload.
     super::payload::validate(schema, payload, limits)?;
     let message = DynamicMessage::decode(schema.descriptor.clone(), payload)
         .map_err(|error| PayloadFault::new("", error.to_string()))?;

@@ -1,7 +1,8 @@
-//! The rules of the wire between two versions, and of the JSON encoding where that is asked for.
+//! Checks two Protobuf schema versions for wire compatibility and, at the JSON level, for
+//! compatibility of the JSON encoding.
 //!
-//! What a number meant it means for ever. Most rules do not ask who reads; those that do (labels,
-//! required fields, oneofs) look at the direction.
+//! A field number must never change its meaning. Only the rules for labels, required fields and
+//! oneofs depend on which version is the reader.
 
 use super::parse::is_message;
 use super::{Enum, Field, Message, ProtobufSchema, Reserved, word};
@@ -10,7 +11,8 @@ use danube_core::schema::ProtobufLevel;
 use prost_types::field_descriptor_proto::Type;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Deepest recursion; messages can refer to each other in a chain of any length.
+/// Maximum recursion depth of the comparison; messages can refer to each other in a chain of any
+/// length.
 const DEPTH_MAX: usize = 32;
 
 pub(super) fn compare(
@@ -64,7 +66,7 @@ struct Walk<'a, 'f> {
     findings: &'a mut Findings<'f>,
     seen: BTreeSet<(&'a str, &'a str)>,
     depth: usize,
-    /// Messages that were reached at [`DEPTH_MAX`].
+    /// Message pairs reached at [`DEPTH_MAX`], to be compared later from the top level.
     deferred: Vec<(&'a str, &'a str)>,
 }
 
@@ -98,7 +100,7 @@ impl<'a> Walk<'a, '_> {
         self.names(old, new, old_name);
     }
 
-    /// A number that both have.
+    /// Compares the old and new definitions of one field number.
     fn field(&mut self, old: &'a Field, new: &'a Field, path: &str) {
         self.depth += 1;
         self.types(old, new, path);
@@ -250,7 +252,8 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// Matters to the JSON encoding only: a break there, a warning on the wire.
+    /// Reports reuse of a reserved name: an incompatibility at the JSON level, a warning at the
+    /// wire level.
     fn by_name(&mut self, path: &str, rule: &str, name: &str, why: &str) {
         match self.level {
             ProtobufLevel::Json => self.findings.old_new(path, rule, name, name, why),
@@ -258,7 +261,7 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// Two fields that exclude each other for the reader, but not for the writer.
+    /// Reports fields that share a oneof in the reader schema but can both be set by the writer.
     fn oneofs(&mut self, old: &Message, new: &Message, name: &str) {
         let (reader, writer) = match self.findings.direction() {
             Direction::NewReadsOld => (new, old),
@@ -274,7 +277,7 @@ impl<'a> Walk<'a, '_> {
         {
             let Some(oneof) = &field.oneof else { continue };
             let earlier = partners.entry(oneof).or_default();
-            // One partner is enough to tell; listing every pair would be noise.
+            // Report one conflicting field rather than every pair.
             let clash = earlier.iter().copied().find(|first| !together(writer, *first, *second));
             if earlier.is_empty() || earlier.len() == 1 && clash.is_some() {
                 earlier.push(*second);
@@ -322,7 +325,8 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// JSON: a name that now belongs to another number.
+    /// Reports JSON field names that moved to a different field number. Applies only at the JSON
+    /// level.
     fn names(&mut self, old: &Message, new: &Message, name: &str) {
         if self.level != ProtobufLevel::Json {
             return;
@@ -428,7 +432,8 @@ fn label(field: &Field) -> String {
     format!("{label}{} {}", type_text(field), field.name)
 }
 
-/// Types that the JSON encoding writes alike. Parsers take integers of any width as numbers or strings.
+/// Returns the JSON representation of a scalar type. All numeric types share one, because parsers
+/// accept integers of any width as numbers or strings.
 fn json_class(kind: Type) -> &'static str {
     match kind {
         Type::Bool | Type::Enum | Type::String | Type::Bytes => word(kind),
@@ -436,7 +441,7 @@ fn json_class(kind: Type) -> &'static str {
     }
 }
 
-/// What becomes of a field whose scalar type changes.
+/// The compatibility outcome of changing a field's scalar type, with an explanation.
 enum Step {
     Warn(&'static str),
     Break(&'static str),

@@ -1,8 +1,8 @@
-//! Editions 2023 and 2024, which `protox` does not parse.
+//! Supports Protobuf editions 2023 and 2024, which `protox` does not parse.
 //!
-//! An edition is proto2 without labels and groups, plus `features` options. So the text is rewritten as
-//! proto2, line for line, and `protox` compiles that. The features that change the wire format
-//! (required fields, packing, delimited messages) are then applied to the compiled descriptors.
+//! An edition is proto2 without labels and groups, plus `features` options. The text is rewritten
+//! as proto2 with the same line numbers and compiled by `protox`. Features that change the wire
+//! format (required fields, packing, delimited messages) are then applied to the descriptors.
 
 use super::tokens::{Token, tokens};
 use crate::error::{SchemaError, excerpt};
@@ -12,7 +12,7 @@ use prost_types::{DescriptorProto, FileDescriptorProto};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The features of the language and their values.
+/// The supported Protobuf edition features and their allowed values.
 const FEATURES: [(&str, &[&str]); 8] = [
     ("field_presence", &["EXPLICIT", "IMPLICIT", "LEGACY_REQUIRED"]),
     ("enum_type", &["OPEN", "CLOSED"]),
@@ -24,10 +24,11 @@ const FEATURES: [(&str, &[&str]); 8] = [
     ("default_symbol_visibility", &["EXPORT_ALL", "EXPORT_TOP_LEVEL", "LOCAL_ALL", "STRICT"]),
 ];
 
-/// What a file says beyond its proto2 form.
+/// The edition and feature settings of a `.proto` file, which its proto2 form does not carry.
 pub(super) struct Edition {
     year: String,
-    /// Features by the dotted name of what sets them, without the package; empty for the file.
+    /// Feature settings, keyed by the dotted name (without package) of the element that sets them.
+    /// The empty key is the file itself.
     features: BTreeMap<String, BTreeMap<String, String>>,
 }
 
@@ -146,7 +147,7 @@ impl<'a> Rewriter<'a> {
         Ok(())
     }
 
-    /// Takes the features out of the `[…]` at the end of a field or an enum value.
+    /// Records and removes the feature settings in the `[…]` options of a field or enum value.
     fn bracketed_options(
         &mut self,
         statement: &[Token<'a>],
@@ -242,7 +243,7 @@ pub(super) fn join(prefix: &str, name: &str) -> String {
 }
 
 impl Edition {
-    /// Returns what the fingerprint has to cover besides the descriptors.
+    /// Returns the edition and its feature settings as text to include in the schema fingerprint.
     pub(super) fn canonical(&self) -> String {
         let mut form = format!("\nedition {}", self.year);
         for (owner, features) in &self.features {

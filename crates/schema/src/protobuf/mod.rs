@@ -1,10 +1,9 @@
-//! Protobuf: `.proto` definitions, wire compatibility between versions, and payloads.
+//! Protobuf support: parsing `.proto` definitions, compatibility between versions, and payload
+//! validation.
 //!
-//! `parse` compiles the text from memory and keeps what the wire depends on, `compare` holds the
-//! rules, `payload` walks an encoded message, `codec` turns one into JSON and back. A payload is decoded as the *root* message: the one
-//! that a comment `// danube:root=NAME` names, else the first in the file.
-//!
-//! Law: fields are known by their numbers and messages by their full names, never by position.
+//! A payload is decoded as the *root* message: the one named by a `// danube:root=NAME` comment, or
+//! else the first in the file. Fields are identified by number and messages by full name, never by
+//! position.
 
 mod codec;
 mod compare;
@@ -21,24 +20,25 @@ use danube_core::schema::ProtobufLevel;
 use prost_types::field_descriptor_proto::Type;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A parsed definition with everything that it imports.
+/// A parsed Protobuf definition, including its imports.
 pub(crate) struct ProtobufSchema {
     messages: BTreeMap<String, Message>,
     enums: BTreeMap<String, Enum>,
     root: String,
     canonical: Vec<u8>,
-    /// The root message, for encoding and decoding.
+    /// Descriptor of the root message, used to convert to and from JSON.
     descriptor: prost_reflect::MessageDescriptor,
 }
 
 #[derive(Default)]
 struct Message {
     fields: BTreeMap<i32, Field>,
-    /// The numbers of its required fields.
+    /// Field numbers of the message's required fields.
     required: BTreeSet<i32>,
     reserved: Reserved,
     is_map_entry: bool,
-    /// Imported messages are compared only where something refers to them.
+    /// Whether the message comes from an import. Imported messages are compared only where a field
+    /// refers to them.
     imported: bool,
 }
 
@@ -46,11 +46,12 @@ struct Field {
     name: String,
     json_name: String,
     kind: Type,
-    /// Full name of the message or enum.
+    /// Full name of the field's message or enum type; empty for scalars.
     type_name: String,
     repeated: bool,
     required: bool,
-    /// Of a oneof that excludes its other fields.
+    /// Name of the oneof that contains the field, excluding the synthetic oneofs of proto3
+    /// `optional`.
     oneof: Option<String>,
 }
 
@@ -61,7 +62,7 @@ struct Enum {
     imported: bool,
 }
 
-/// Numbers (both ends included) and names that must not be used again.
+/// The `reserved` number ranges (inclusive) and names of a Protobuf message or enum.
 #[derive(Default)]
 struct Reserved {
     ranges: Vec<(i64, i64)>,
@@ -83,12 +84,13 @@ impl ProtobufSchema {
         parse::parse(definition, references, origin)
     }
 
-    /// Descriptors without comments, in a fixed order, and the root.
+    /// Returns the canonical form: the root message name and the sorted descriptors, without
+    /// comments.
     pub(crate) fn canonical(&self) -> &[u8] {
         &self.canonical
     }
 
-    /// Full name of the message that payloads are decoded as.
+    /// Returns the full name of the message that payloads are decoded as.
     pub(crate) fn root(&self) -> &str {
         &self.root
     }
@@ -102,12 +104,12 @@ impl ProtobufSchema {
         compare::compare(self, new, level, findings);
     }
 
-    /// A JSON value as the root message.
+    /// Encodes a JSON value as the schema's root message.
     pub(crate) fn encode(&self, value: &serde_json::Value) -> Result<Vec<u8>, PayloadFault> {
         codec::encode(self, value)
     }
 
-    /// The root message as a JSON value.
+    /// Decodes a payload as the schema's root message and returns it as JSON.
     pub(crate) fn decode(
         &self,
         payload: &[u8],
@@ -125,7 +127,7 @@ impl ProtobufSchema {
     }
 }
 
-/// The word of the language for a type.
+/// Returns the `.proto` keyword for a field type.
 fn word(kind: Type) -> &'static str {
     match kind {
         Type::Double => "double",

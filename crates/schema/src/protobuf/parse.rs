@@ -19,10 +19,11 @@ use prost_types::{
 use protox::file::{File, FileResolver, GoogleFileResolver};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the definition itself is called among the files.
+/// File name under which the definition itself is passed to the Protobuf compiler.
 const OWN_NAME: &str = "danube-definition.proto";
 
-/// Longest file whose semantic errors have a line. Finding the lines of all errors is quadratic.
+/// Maximum size in bytes of a `.proto` file whose semantic errors include line numbers. Locating
+/// all errors takes quadratic time.
 const LOCATED_LEN_MAX: usize = 64 << 10;
 
 const WELL_KNOWN: &str = "google/protobuf/";
@@ -32,8 +33,8 @@ pub(super) fn parse(
     references: &dyn References,
     origin: Origin,
 ) -> Result<ProtobufSchema, SchemaError> {
-    // A lone CR is white space to `protox` and does not end a comment. Stored definitions were read
-    // that way, so that reading goes first.
+    // `protox` treats a lone CR as whitespace that does not end a comment. Stored definitions were
+    // parsed that way, so try that interpretation first.
     let mut sources = Sources::new(origin, false);
     let literal = sources.compile(definition, references);
     if !sources.has_lone_cr || literal.is_ok() && origin == Origin::Stored {
@@ -48,7 +49,7 @@ pub(super) fn parse(
     Ok(by_lines)
 }
 
-/// The files of one definition, as `protox` can read them.
+/// The source files of one Protobuf definition, rewritten so that `protox` can parse them.
 struct Sources {
     origin: Origin,
     cr_ends_line: bool,
@@ -81,7 +82,8 @@ impl Sources {
         Ok(file.file_descriptor_proto().dependency.clone())
     }
 
-    /// Bounds the nesting, and the full names that compiling will build, before anything is parsed.
+    /// Enforces the limits on nesting and on the total length of full names before the file is
+    /// parsed.
     fn check_size(&mut self, text: &str) -> Result<(), SchemaError> {
         // The length of the full name of each open bracket's scope.
         let mut scopes = Vec::new();
@@ -206,7 +208,7 @@ fn assemble(
     })
 }
 
-/// What the wire depends on, gathered from all files.
+/// The messages and enums of all files of a definition, by full name.
 #[derive(Default)]
 struct Tables {
     messages: BTreeMap<String, Message>,
@@ -227,12 +229,12 @@ fn too_large(what: &'static str, got: usize, max: usize) -> SchemaError {
 }
 
 fn syntax(error: &protox::Error) -> SchemaError {
-    // The short form names the file; ours has a name that means nothing to whoever reads it.
+    // The error names the file; replace the internal file name, which means nothing to the user.
     let why = format!("{error:?}").replace(OWN_NAME, "definition");
     SchemaError::syntax(SchemaType::Protobuf, why.chars().take(400).collect::<String>())
 }
 
-/// Every file there is; no other exists.
+/// Resolves imports from in-memory sources and Google's well-known types only.
 struct FromMemory(BTreeMap<String, String>);
 
 impl FileResolver for FromMemory {
@@ -249,7 +251,8 @@ impl FileResolver for FromMemory {
     }
 }
 
-/// The message that a payload is: the one a comment names, else the first.
+/// Returns the name of the message that payloads are decoded as: the one in a `// danube:root=NAME`
+/// comment, or else the first in the file.
 fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<String, SchemaError> {
     let own = files.iter().find(|file| file.name() == OWN_NAME);
     let package = own.map_or("", FileDescriptorProto::package);
@@ -338,7 +341,8 @@ fn add_enum(schema: &mut Tables, prefix: &str, of: &EnumDescriptorProto, importe
     schema.enums.insert(join(prefix, of.name()), Enum { values, reserved, imported });
 }
 
-/// Descriptors with everything sorted whose order says nothing.
+/// Builds the canonical form for fingerprinting: the descriptors, sorted wherever order has no
+/// meaning.
 fn canonical(files: &mut Vec<FileDescriptorProto>, root: &str) -> Vec<u8> {
     files.retain(|file| !file.name().starts_with(WELL_KNOWN));
     files.sort_by(|a, b| a.name().cmp(b.name()));
@@ -386,13 +390,13 @@ fn sort_message(message: &mut DescriptorProto) {
     message.reserved_name.sort();
 }
 
-/// The first value is the default, so the order of values stays.
+/// Sorts an enum's reservations. Values keep their order, because the first is the default.
 fn sort_enum(of: &mut EnumDescriptorProto) {
     of.reserved_range.sort_by_key(|range| (range.start(), range.end()));
     of.reserved_name.sort();
 }
 
-/// Whether a type is a message on the wire.
+/// Returns whether a field type is a message or a group.
 pub(super) fn is_message(kind: Type) -> bool {
     matches!(kind, Type::Message | Type::Group)
 }

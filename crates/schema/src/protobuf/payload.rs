@@ -1,7 +1,7 @@
-//! Walks an encoded message without building a value of it.
+//! Validates an encoded Protobuf message without building a value from it.
 //!
-//! Unknown fields are allowed, as everywhere in Protobuf. A known field with another wire type is a
-//! fault: decoders would drop it silently, and what a producer meant would be lost.
+//! Unknown fields are allowed. A known field with the wrong wire type is an error, because decoders
+//! would silently drop its data.
 
 use super::parse::is_message;
 use super::{Field, Message, ProtobufSchema};
@@ -40,7 +40,8 @@ fn fault(why: impl Into<String>) -> PayloadFault {
 }
 
 impl<'a> Walk<'a> {
-    /// Fields until the end, or until the end of group `ends_with`.
+    /// Validates a message's fields up to the end of the input, or up to the end tag of group
+    /// `ends_with`.
     fn message(&mut self, message: &Message, ends_with: Option<u64>) -> Result<(), PayloadFault> {
         self.depth_left = self
             .depth_left
@@ -81,7 +82,7 @@ impl<'a> Walk<'a> {
         if wire == expected {
             return self.value(field, number, wire);
         }
-        // Both encodings of a list of scalars have to be read.
+        // Repeated scalars must be accepted in both packed and unpacked encoding.
         if field.repeated && wire == LENGTH && matches!(expected, VARINT | FIXED32 | FIXED64) {
             let inner = self.length_delimited()?;
             let after = std::mem::replace(&mut self.rest, inner);

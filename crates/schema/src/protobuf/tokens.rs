@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// A word (with its dots), a quoted string, or one other character.
+/// A `.proto` token: a dotted identifier or number, a quoted string, or any other single character.
 #[derive(Clone, Copy)]
 pub(super) struct Token<'a> {
     pub(super) text: &'a str,
@@ -53,7 +53,8 @@ pub(super) fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> {
     })
 }
 
-/// A string ends with its quote or with its line.
+/// Returns the byte length of the string literal at the start of `text`, which ends at its closing
+/// quote or at the end of the line.
 fn string_len(text: &str, quote: char) -> usize {
     let mut escaped = false;
     for (at, char) in text.char_indices().skip(1) {

@@ -1,4 +1,5 @@
-//! Decimals between text and their unscaled value in big-endian two's complement. Nothing is rounded.
+//! Converts Avro decimals between text and their unscaled value in big-endian two's complement,
+//! without rounding.
 
 use crate::avro::Decimal;
 use crate::avro::datum::read_long;
@@ -6,17 +7,18 @@ use crate::avro::encode::write_long;
 use num_bigint::{BigInt, Sign};
 use serde_json::Value;
 
-/// Most digits of a decimal, and its largest scale. Converting is quadratic in the length.
+/// Maximum number of digits, and maximum scale, of a decimal. Conversion time is quadratic in the
+/// length.
 pub(super) const DIGITS_MAX: u64 = 1_000;
-/// Most bytes of a decimal that is converted.
+/// Maximum size in bytes of a decimal that is converted to or from text.
 pub(super) const LEN_MAX: usize = 512;
-/// Most digits that are certain to survive in a JSON number, which is read as a double.
+/// Maximum number of decimal digits that a JSON number, read as a double, is certain to preserve.
 const DOUBLE_DIGITS_MAX: usize = 15;
 
 /// A number as `digits` times ten to the power of minus `scale`.
 struct Parsed {
     is_negative: bool,
-    /// Without leading zeros; empty for zero.
+    /// Decimal digits without leading zeros; empty for zero.
     digits: String,
     scale: i64,
 }
@@ -59,7 +61,8 @@ impl Parsed {
         })
     }
 
-    /// Returns the unscaled value at `scale`, which may have `precision` digits.
+    /// Returns the unscaled value at `scale`. Fails if that needs rounding or more than `precision`
+    /// digits.
     fn unscaled(&self, scale: i64, precision: u64) -> Result<BigInt, String> {
         let significant = self.digits.trim_end_matches('0');
         if significant.is_empty() {
@@ -96,7 +99,8 @@ pub(super) fn encode(
     Ok(Some(std::iter::repeat_n(fill, padding).chain(bytes).collect()))
 }
 
-/// As [`encode`], for `big-decimal`: the unscaled value as Avro bytes, then the scale as an Avro int.
+/// Encodes `value` as a `big-decimal`: the unscaled value as Avro bytes, then the scale as an Avro
+/// int. `Ok(None)` means that `value` is not a number.
 pub(super) fn encode_big(value: &Value) -> Result<Option<Vec<u8>>, String> {
     let Some(parsed) = Parsed::of(value)? else { return Ok(None) };
     if parsed.scale.unsigned_abs() > DIGITS_MAX {
@@ -110,7 +114,7 @@ pub(super) fn encode_big(value: &Value) -> Result<Option<Vec<u8>>, String> {
     Ok(Some(bytes))
 }
 
-/// Returns whether `bytes` are a value within the precision.
+/// Returns whether the unscaled value in `bytes` is within the decimal's precision.
 pub(super) fn fits(bytes: &[u8], of: Decimal) -> bool {
     show(bytes, 0).is_some_and(|text| text.trim_start_matches('-').len() as u64 <= of.precision)
 }

@@ -2,7 +2,7 @@
 //!
 //! `jiff::Span` is not used because it holds at most 239,976 months and 7,304,484 days.
 
-/// Reads text such as `P1Y2M3W4DT5H6M7.5S`.
+/// Parses an ISO 8601 duration such as `P1Y2M3W4DT5H6M7.5S` into Avro's 12-byte form.
 pub(super) fn parse(text: &str) -> Option<Vec<u8>> {
     let text = text.to_ascii_uppercase();
     let text =

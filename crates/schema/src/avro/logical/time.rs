@@ -51,7 +51,8 @@ pub(super) fn parse_local_timestamp(text: &str, unit: Unit) -> Option<i64> {
     unit.count(nanos_since_epoch(&pieces(text).filter(|pieces| pieces.offset().is_none())?))
 }
 
-/// Parses text with hyphens in its date; `20260301` could as well be a count in quotes.
+/// Parses an ISO 8601 date or timestamp. Hyphens are required, because `20260301` could also be a
+/// quoted number.
 fn pieces(text: &str) -> Option<Pieces<'_>> {
     text.contains('-').then(|| Pieces::parse(text).ok())?
 }
@@ -74,7 +75,7 @@ pub(super) fn show_datetime(count: i64, unit: Unit) -> Option<String> {
     Some(after_epoch(i128::from(count) * unit.nanos())?.to_string())
 }
 
-/// Returns `None` outside the years 0 to 9999.
+/// Returns the date and time `nanos` after the Unix epoch, or `None` outside the years 0 to 9999.
 fn after_epoch(nanos: i128) -> Option<DateTime> {
     let seconds = nanos.div_euclid(NANOS_PER_SECOND).try_into().ok()?;
     let rest = nanos.rem_euclid(NANOS_PER_SECOND).try_into().ok()?;

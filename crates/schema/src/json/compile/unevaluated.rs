@@ -1,8 +1,9 @@
-//! Brings `unevaluatedProperties` into the algebra by listing what its sibling keywords evaluate.
+//! Compiles `unevaluatedProperties` into constraint nodes by listing the properties that its
+//! sibling keywords evaluate.
 //!
-//! A property that an unconditional subschema (`allOf`, `$ref`) declares is always evaluated. One that
-//! a conditional subschema (`anyOf`, `oneOf`, `if`, `dependentSchemas`) declares is evaluated when that
-//! condition holds. Any other has to meet the keyword's own schema.
+//! A property declared by an unconditional subschema (`allOf`, `$ref`) is always evaluated. One
+//! declared by a conditional subschema (`anyOf`, `oneOf`, `if`, `dependentSchemas`) is evaluated
+//! when the condition holds. Any other property must match the keyword's own schema.
 
 use super::{Compiler, DEPTH_MAX, step};
 use crate::error::SchemaError;
@@ -13,16 +14,19 @@ use danube_core::schema::SchemaType;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most subschemas and properties that are visited for all such keywords of one definition.
+/// Maximum subschemas and properties visited for all `unevaluatedProperties` keywords of one
+/// definition.
 const STEPS_MAX: usize = 200_000;
 
-/// Most subschemas and properties that the validator compiles for all `unevaluated*` keywords.
+/// Maximum subschemas and properties that the validator may compile for all `unevaluated*` keywords
+/// of one definition.
 const EXPANDED_MAX: usize = 100_000;
 
-/// What the subschemas at one value evaluate. A condition is a node; `true` means always.
+/// The properties that the subschemas of one JSON object evaluate, each with the condition under
+/// which they do. The condition `true` means always.
 #[derive(Default)]
 struct Evaluated {
-    /// For each name, its conditions by node id.
+    /// For each property name, the conditions under which it is evaluated, keyed by node ID.
     names: BTreeMap<String, BTreeMap<u128, Node>>,
     patterns: Vec<(Pattern, Node)>,
     /// The conditions under which every property is evaluated.
@@ -30,7 +34,7 @@ struct Evaluated {
 }
 
 impl Compiler<'_> {
-    /// Returns the form of `unevaluatedProperties: inner` at `place`, beside the compiled `siblings`.
+    /// Compiles `unevaluatedProperties: inner` at `location`, given its compiled sibling keywords.
     pub(super) fn unevaluated_properties(
         &mut self,
         place: &Place,
@@ -42,7 +46,7 @@ impl Compiler<'_> {
             return Ok(Form::Opaque { keyword, inner: vec![inner], children: true });
         };
         if self.keys.is_empty() {
-            // The validator compiles these once more for each such keyword.
+            // The validator compiles these patterns again for each `unevaluatedProperties` keyword.
             let mut patterns = evaluated.patterns.iter();
             patterns.try_for_each(|(pattern, _)| self.patterns.count_name_pattern(pattern))?;
         }
@@ -58,8 +62,8 @@ impl Compiler<'_> {
         Ok(Form::Opaque { keyword, inner: vec![inner], children: true })
     }
 
-    /// Counts what the validator compiles for an `unevaluated*` keyword at `place`: every subschema of
-    /// the same value, once for each path to it.
+    /// Enforces the limit on validator size for an `unevaluated*` keyword at `location`. The
+    /// validator compiles each subschema that applies to the same value once per path to it.
     pub(super) fn count_expansion(&mut self, place: &Place) -> Result<(), SchemaError> {
         if self.keys.is_empty() {
             self.expanded = self.expansion(place, 0).saturating_add(self.expanded);
@@ -105,7 +109,8 @@ impl Compiler<'_> {
         size
     }
 
-    /// Returns `None` where a dynamic reference, a cycle or the step limit hides a subschema.
+    /// Collects the properties that the schema at `top` evaluates. Returns `None` if a dynamic
+    /// reference, a cycle or the step limit prevents that.
     fn evaluated(&mut self, top: &Place) -> Option<Evaluated> {
         let mut evaluated = Evaluated::default();
         let mut visited = BTreeSet::new();
@@ -187,7 +192,8 @@ impl Compiler<'_> {
 }
 
 impl Evaluated {
-    /// Returns what the keyword demands, if every pattern is unconditional and does not backtrack.
+    /// Builds a node equivalent to `unevaluatedProperties: inner`. The result is exact only if
+    /// every pattern is unconditional and does not backtrack.
     fn model(&self, inner: &Node) -> Node {
         let properties = |names: Vec<&String>, of: &Node, patterns, rest: &Node| {
             let named = names.into_iter().map(|name| (name.clone(), of.clone())).collect();
@@ -197,7 +203,7 @@ impl Evaluated {
         let patterns = self.patterns.iter().map(|(pattern, _)| (pattern.clone(), anything.clone()));
         let mut demands =
             vec![properties(self.names.keys().collect(), &anything, patterns.collect(), inner)];
-        // Names with the same conditions share one demand.
+        // Names with the same conditions share one constraint.
         let mut groups: BTreeMap<Vec<u128>, Vec<&String>> = BTreeMap::new();
         for (name, conditions) in &self.names {
             let is_always = conditions.values().any(is_true)

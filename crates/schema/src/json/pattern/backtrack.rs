@@ -10,7 +10,7 @@ use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, HirKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Most entries on the backtracking stack. A repetition adds three for each character.
+/// Maximum entries on the backtracking stack. A repetition adds three per character.
 const STACK_LEN_MAX: usize = 1_000_000;
 /// The value of a register that has not been set.
 const UNSET: usize = usize::MAX;
@@ -22,16 +22,16 @@ enum Instruction {
     Char(char),
     Class(Arc<ClassUnicode>),
     Assert(Assertion),
-    /// Continues, and on failure resumes at this address.
+    /// Continues with the next instruction, and backtracks to this address on failure.
     Fork(usize),
     Jump(usize),
-    /// Stores the position in a register.
+    /// Stores the current input position in a register.
     Save(usize),
-    /// Matches the text of a group again.
+    /// Matches the text that a capture group matched earlier.
     Backref(usize),
     /// Resets the two registers of a loop: its count, and where its last iteration began.
     EnterLoop(usize),
-    /// Chooses between another iteration and `exit`.
+    /// Chooses between another loop iteration and jumping to `exit`.
     Loop {
         counter: usize,
         min: usize,
@@ -40,8 +40,8 @@ enum Instruction {
         exit: usize,
     },
     Iterate(usize),
-    /// Runs the instructions that follow up to their `Match`, then continues at `next`. A
-    /// look-behind has the most characters that it can match.
+    /// Look-around: runs the following instructions up to their `Match`, then continues at `next`.
+    /// For a look-behind, `behind` is the maximum number of characters it can match.
     Look {
         behind: Option<usize>,
         negative: bool,
@@ -50,7 +50,7 @@ enum Instruction {
     Match,
 }
 
-/// A compiled pattern. Its size is proportional to the pattern's text.
+/// A regex compiled for the backtracking matcher. Its size is proportional to the pattern's text.
 pub(super) struct Program {
     instructions: Vec<Instruction>,
     registers: usize,
@@ -66,7 +66,8 @@ impl Program {
         Ok(compiler.program)
     }
 
-    /// Searches `text` and subtracts the steps taken. Returns `None` when they run out.
+    /// Returns whether the pattern matches anywhere in `text`, or `None` if `steps_left` runs out.
+    /// Subtracts the steps taken.
     pub(super) fn is_match(&self, text: &str, steps_left: &mut u64) -> Option<bool> {
         *steps_left = steps_left.checked_sub(self.registers as u64 / 8)?;
         let registers = vec![UNSET; self.registers];
@@ -304,7 +305,8 @@ impl Matcher<'_> {
         }
     }
 
-    /// Runs a look-around. Its groups stay set, but it is not resumed on a later failure.
+    /// Runs a look-around assertion. Its captures are kept, but later failures do not backtrack
+    /// into it.
     fn look(&mut self, address: usize, position: usize, behind: Option<usize>) -> Option<bool> {
         let base = self.stack.len();
         let earlier = self.text[..position].char_indices().rev().map(|(at, _)| at);
@@ -321,7 +323,8 @@ impl Matcher<'_> {
         Some(false)
     }
 
-    /// Returns the address and position of the latest open choice above `base`.
+    /// Unwinds the stack to the latest choice point above `base` and returns its address and input
+    /// position.
     fn backtrack(&mut self, base: usize) -> Option<(usize, usize)> {
         while self.stack.len() > base {
             match self.stack.pop()? {
@@ -337,7 +340,7 @@ impl Matcher<'_> {
         self.push(Frame::Restore { register, value })
     }
 
-    /// Returns `Some(true)`, or `None` when the stack is full.
+    /// Pushes a backtracking frame. Returns `Some(true)`, or `None` if the stack is full.
     fn push(&mut self, frame: Frame) -> Option<bool> {
         self.stack.push(frame);
         (self.stack.len() <= STACK_LEN_MAX).then_some(true)

@@ -1,4 +1,5 @@
-//! The translation and the backtracking matcher, against fixed cases and against other engines.
+//! Tests of regex translation and the backtracking matcher, against fixed cases and other regex
+//! engines.
 
 use super::*;
 use proptest::prelude::*;
@@ -101,7 +102,8 @@ proptest! {
         }
     }
 
-    /// Released versions translated patterns with `jsonschema-regex`.
+    /// Checks that every pattern accepted by earlier releases, which translated with
+    /// `jsonschema-regex`, still compiles.
     #[test]
     fn a_pattern_that_was_accepted_stays_accepted(parts in prop::collection::vec(prop::sample::select(vec![
         "a", "z", "[", "[", "]", "]", "^", "-", "&", "(", ")", "*", "+", "?", "{2}", "}", "|", ".", " ", "#",

@@ -15,7 +15,7 @@ const ANY: &str = r"[\x00-\x{10FFFF}]";
 const NOTHING: &str = r"[^\x00-\x{10FFFF}]";
 const SURROGATES: std::ops::RangeInclusive<u32> = 0xD800..=0xDFFF;
 
-/// Returns `pattern` in Rust syntax, or the reason why it is not a pattern.
+/// Translates an ECMA-262 regex into Rust regex syntax, or returns why it is invalid.
 pub(crate) fn translate(pattern: &str) -> Result<String, String> {
     let read = |nested_classes| {
         let mut translator =
@@ -42,7 +42,8 @@ pub(crate) fn translate(pattern: &str) -> Result<String, String> {
 struct Translator<'a> {
     rest: &'a str,
     out: String,
-    /// Whether classes may nest. Cleared once one has no end that way, which keeps the pass linear.
+    /// Whether character classes may nest. Cleared after the first class that is unterminated under
+    /// that rule, which keeps translation linear.
     nested_classes: bool,
     /// The flag `x` is set: `#` begins a comment, and white space is ignored.
     verbose: bool,
@@ -57,9 +58,10 @@ enum Atom {
 }
 
 struct RustClass {
-    /// Bytes up to and including its `]`.
+    /// Length of the character class in bytes, including its closing `]`.
     len: usize,
-    /// It contains further classes or begins with `]`, so ECMA-262 would end it elsewhere.
+    /// Whether the class contains nested classes or starts with `]`, so that ECMA-262 would end it
+    /// elsewhere.
     is_nested: bool,
 }
 
@@ -140,7 +142,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Reads the text after a backslash.
+    /// Parses the escape sequence that follows a backslash.
     fn escape(&mut self) -> Result<Atom, String> {
         let letter = self.next().ok_or("it ends with a backslash")?;
         let perl = |ranges: &str| {
@@ -212,7 +214,7 @@ impl<'a> Translator<'a> {
         Ok(high)
     }
 
-    /// Handles the text after `[`.
+    /// Translates the character class that follows a `[`.
     fn class(&mut self) -> Result<(), String> {
         let (text, start) = (self.rest, self.out.len());
         let rust_class = self.rust_class();
@@ -259,7 +261,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Finds the end of this class by the rules of Rust, in which classes nest.
+    /// Finds the end of the current character class under Rust regex rules, in which classes nest.
     fn rust_class(&mut self) -> Option<RustClass> {
         if !self.nested_classes {
             return None;

@@ -1,36 +1,39 @@
-//! Arrays: schemas for positions, things that some position has to have, lengths, equal items.
+//! Constructs a JSON array that satisfies constraints on items, length, `contains` and uniqueness.
 
 use super::{Found, Goal, Side, Solver, TOO_MUCH, better};
 use crate::json::node::{Form, Node, node};
 use serde_json::Value;
 
-/// Longest array that is written out as a witness.
+/// Maximum length of an array built as a counterexample.
 const LEN_MAX: u64 = 130;
-/// Things that some position has to have.
+/// Maximum number of "some item must" requirements on one array; with more, the result is
+/// undecided.
 const NEEDS_MAX: usize = 6;
 
 #[derive(Default)]
 struct Shape<'n> {
     len_min: u64,
     len_max: Option<u64>,
-    /// Positive `items`: every position has to meet its schema.
+    /// The `items` constraints that the array must satisfy, as (prefix schemas, schema of the rest,
+    /// side).
     boxes: Vec<(&'n [Node], &'n Node, Side)>,
-    /// Every position has to meet this.
+    /// Goals that every array item must satisfy.
     everywhere: Vec<Goal>,
-    /// Some position has to.
+    /// Requirements that at least one array item must satisfy.
     needs: Vec<Need<'n>>,
     unique: bool,
-    /// Two items have to be equal.
+    /// Whether the array must contain two equal items.
     repeats: bool,
-    /// Something is left that only the finished value can be judged by.
+    /// Whether some `contains` count can be checked only on the finished array, so that a failed
+    /// search proves nothing.
     judge: bool,
 }
 
 #[derive(Clone)]
 enum Need<'n> {
-    /// An item that breaks `items`: at its position in the prefix, or behind it.
+    /// Some item must violate this `items` constraint, either within its prefix or after it.
     Breaks(&'n [Node], &'n Node, Side),
-    /// An item that meets this.
+    /// Some item must satisfy this goal.
     Has(Goal),
 }
 
@@ -58,7 +61,8 @@ impl Solver<'_> {
         }
     }
 
-    /// Gives need number `at` a position, in every way, then fills the array.
+    /// Tries each array position for the requirement at index `at` and for those after it, then
+    /// fills in the array.
     fn place_item(
         &mut self,
         shape: &Shape<'_>,
@@ -97,7 +101,7 @@ impl Solver<'_> {
                 places.resize(position + 1, Vec::new());
             }
             places[position].push(goal);
-            // The item alone first: most positions fail here, whatever the rest is.
+            // Solve this item alone first: most positions fail regardless of the other items.
             let alone = self.solve(self.goals_at(shape, position, &places[position]));
             let found = if alone.is_no() {
                 Found::No
@@ -114,7 +118,8 @@ impl Solver<'_> {
         answer
     }
 
-    /// Two positions get the goals of both and one value.
+    /// Builds an array with two equal items, by trying each pair of positions with the goals of
+    /// both.
     fn with_repeat(&mut self, shape: &Shape<'_>, places: &[Vec<Goal>], literals: &[Goal]) -> Found {
         let prefix_len = shape.boxes.iter().map(|(prefix, ..)| prefix.len()).max().unwrap_or(0);
         let span = prefix_len.max(places.len()) + 2;
@@ -142,7 +147,7 @@ impl Solver<'_> {
         if shape.unique { Found::No } else { answer }
     }
 
-    /// A value for every position, as few as will do.
+    /// Builds the shortest array that satisfies the goals assigned to its positions.
     fn fill_items(
         &mut self,
         shape: &Shape<'_>,
@@ -176,7 +181,7 @@ impl Solver<'_> {
                     unsure = Some(why);
                     items.push(value.unwrap_or(Value::Null));
                 }
-                // With other items before it there might have been a value left.
+                // Different earlier items might have left a value for this position.
                 Found::No if excluded_some && !shape.alike(places) => {
                     return Found::Unsure("unique items could not be compared", None);
                 }
@@ -202,7 +207,7 @@ impl Solver<'_> {
 }
 
 impl<'n> Shape<'n> {
-    /// `false` when no array will do.
+    /// Adds `goal` to the array constraints. Returns false if no array can satisfy it.
     fn add(&mut self, goal: &'n Goal) -> bool {
         let lower =
             |max: &mut Option<u64>, len: u64| *max = Some(max.map_or(len, |known| known.min(len)));
@@ -224,7 +229,8 @@ impl<'n> Shape<'n> {
                 for _ in 0..(*min).min(NEEDS_MAX as u64 + 1) {
                     self.needs.push(Need::Has(Goal::new(of, true, goal.side)));
                 }
-                // Needs may share a position, and fillers may count: the finished value tells.
+                // Requirements may share a position and filler items may match, so check the
+                // finished array.
                 self.judge |= *min > 1 || max.is_some();
             }
             (Form::Contains { of, min: 1, max: None }, false) => {
@@ -245,7 +251,8 @@ impl<'n> Shape<'n> {
         true
     }
 
-    /// Whether every position is asked the same, so that the order of values makes no difference.
+    /// Returns whether all array positions have the same constraints, so that item order does not
+    /// matter.
     fn alike(&self, places: &[Vec<Goal>]) -> bool {
         places.iter().all(Vec::is_empty) && self.boxes.iter().all(|(prefix, ..)| prefix.is_empty())
     }

@@ -1,10 +1,10 @@
-//! Goals with alternatives: which ones are already met, which alternatives remain, and in which order
-//! they are tried.
+//! Resolves the solver's disjunctions: drops those already satisfied, prunes impossible
+//! alternatives and orders the rest for the search.
 
 use super::{Branch, Found, Goal, Solver, TOO_MUCH, TOO_MUCH_WHY, better};
 use crate::json::node::{Form, Node, TypeSet, node, not};
 
-/// Pairs of schemas that are checked for overlap in the time of one step.
+/// Number of schema pair overlap checks charged as one solver step.
 const PAIRS_PER_STEP: usize = 8;
 
 /// A goal of which one alternative has to hold.
@@ -26,15 +26,16 @@ impl Choice {
 }
 
 impl Solver<'_> {
-    /// Works on the choices that are left. An alternative that already fails with what is certain,
-    /// other choices left aside, fails with them too.
+    /// Searches the open choices of `branch`. Alternatives that fail even without the other choices
+    /// are pruned first.
     pub(super) fn choose(&mut self, mut branch: Branch, location: &[Goal]) -> Found {
         let mut choices = std::mem::take(&mut branch.choices);
         choices.retain(|choice| !self.is_met(&choice.goal, &branch));
         if choices.is_empty() {
             return self.settle(&branch, location);
         }
-        // What must not hold is the likeliest to have no alternative, which ends the search.
+        // Check negative goals first: they are the most likely to have no alternative, which ends
+        // the search.
         let mut order: Vec<usize> = (0..choices.len()).collect();
         order.sort_by_key(|at| choices[*at].goal.positive);
         let lookahead = choices.len() > 1;
@@ -89,7 +90,8 @@ impl Solver<'_> {
         found.is_no()
     }
 
-    /// Returns whether `goal` excludes a schema that the value cannot be in anyway.
+    /// Returns whether `goal` is a negated schema that is disjoint from `branch`, and so already
+    /// satisfied.
     fn is_met(&mut self, goal: &Goal, branch: &Branch) -> bool {
         !goal.positive
             && self.spend((branch.within.len() / PAIRS_PER_STEP) as u64)
@@ -128,7 +130,7 @@ impl Solver<'_> {
         })
     }
 
-    /// Returns the indexes of the pairs that may share a value of `types`.
+    /// Returns the index pairs of those `nodes` that may both match a value of one of `types`.
     fn overlapping(&mut self, nodes: &[Node], types: TypeSet) -> Option<Vec<(usize, usize)>> {
         let mut pairs = Vec::new();
         for (first, a) in nodes.iter().enumerate() {

@@ -1,9 +1,8 @@
-//! Objects: schemas for names, names that must or must not be there, and things that some property
-//! has to have.
+//! Constructs a JSON object that satisfies constraints on properties, names and size.
 //!
-//! Names that the schemas spell out are tried one by one. All other names fall into classes by the
-//! patterns they match; for each class a name is looked for, and a class that fails whatever its
-//! name is does not need one.
+//! Property names that the schemas list are tried one by one. All other names are grouped into
+//! classes by the patterns they match, and a concrete name is generated only for a class that can
+//! have a value.
 
 use super::{Declared, Found, Goal, Side, Solver, TOO_MUCH, better};
 use crate::json::node::{Form, Node, Props, TypeSet, node};
@@ -12,13 +11,15 @@ use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Things that some property has to have.
+/// Maximum number of "some property must" requirements on one object; with more, the result is
+/// undecided.
 const NEEDS_MAX: usize = 5;
-/// Patterns that names are told apart by.
+/// Maximum number of property name patterns on one object; the search tries every combination of
+/// them.
 const PATTERNS_MAX: usize = 6;
-/// Properties that can be seen to be the same in the time of one step.
+/// Number of cheap property comparisons or regex steps charged as one solver step.
 const GLANCES_PER_STEP: u64 = 32;
-/// Properties that are added to reach a minimum.
+/// Largest `minProperties` for which the solver builds an object.
 const FILL_MAX: u64 = 100;
 
 struct Shape<'n> {
@@ -29,7 +30,7 @@ struct Shape<'n> {
     min: u64,
     max: Option<u64>,
     needs: Vec<Need<'n>>,
-    /// Every name that is spelled out somewhere.
+    /// Every property name that the constraints mention explicitly.
     spelled: BTreeSet<&'n str>,
     patterns: Vec<&'n Pattern>,
     writer_declares: Vec<Arc<Declared>>,
@@ -38,16 +39,17 @@ struct Shape<'n> {
 
 #[derive(Clone, Copy)]
 enum Need<'n> {
-    /// A property that breaks this.
+    /// Some property must violate these property schemas.
     Breaks(&'n Props, Side),
-    /// A name that is not in this.
+    /// Some property name must violate this `propertyNames` schema.
     BadName(&'n Node, Side),
 }
 
-/// What has been decided of the object: a name and what its value has to meet besides the boxes.
+/// The properties chosen for an object so far, each with the goals for its value in addition to the
+/// property schemas.
 type Placed = BTreeMap<String, Vec<Goal>>;
 
-/// A name, or the patterns that a name without a spelling matches.
+/// A concrete property name, or a class of unlisted names given by which patterns they match.
 enum Kind<'s> {
     Spelled(&'s str),
     Class(&'s [bool]),
@@ -80,7 +82,8 @@ impl Solver<'_> {
         self.place_property(&shape, 0, &mut placed, literals)
     }
 
-    /// Returns whether every pattern that backtracks decides every spelled name within its limit.
+    /// Returns whether every backtracking pattern can be matched against every listed property name
+    /// within the step limit.
     fn can_match_names(&mut self, shape: &Shape<'_>) -> bool {
         shape.patterns.iter().filter(|pattern| pattern.backtracks()).all(|pattern| {
             shape.spelled.iter().all(|name| {
@@ -91,7 +94,8 @@ impl Solver<'_> {
         })
     }
 
-    /// Gives need number `at` a property, in every way, then fills the object.
+    /// Tries each property for the requirement at index `at` and for those after it, then fills in
+    /// the object.
     fn place_property(
         &mut self,
         shape: &Shape<'_>,
@@ -103,14 +107,15 @@ impl Solver<'_> {
             return self.fill_properties(shape, placed, literals);
         };
         let mut answer = Found::No;
-        // Between two versions most properties are the same; those are passed over in a glance.
+        // Most properties are identical in both versions and are skipped cheaply.
         if let Need::Breaks(props, _) = need
             && !self.spend(props.named.len() as u64 / GLANCES_PER_STEP)
         {
             return TOO_MUCH;
         }
         let mut names: BTreeSet<String> = match need {
-            // Only names that the literal spells out can break its named part; any can break the rest.
+            // Without patterns or `additionalProperties`, only a listed name can violate the
+            // schema.
             Need::Breaks(props, _)
                 if props.patterns.is_empty() && matches!(props.rest.form, Form::True) =>
             {
@@ -154,7 +159,8 @@ impl Solver<'_> {
         }
     }
 
-    /// What the property `name` may do for the need: alternatives, each one goal for its value.
+    /// Returns the ways in which property `name` can meet the requirement, each as a goal for its
+    /// value; `None` if it cannot.
     fn need_at(&mut self, shape: &Shape<'_>, need: &Need<'_>, name: &str) -> Option<Vec<Goal>> {
         match need {
             Need::Breaks(props, side) => Some(
@@ -185,7 +191,7 @@ impl Solver<'_> {
             goals.push(goal);
             let mut wanted = goals.clone();
             wanted.extend(shape.goals_of(&Kind::Spelled(name)));
-            // The property alone first: most fail here, whatever the rest is.
+            // Solve this property alone first: most fail regardless of the other properties.
             let alone = self.solve(wanted);
             let found = if alone.is_no() {
                 Found::No
@@ -205,7 +211,7 @@ impl Solver<'_> {
         answer
     }
 
-    /// Names that no schema spells out.
+    /// Tries to meet the requirement with a property name that no schema lists.
     fn unspelled(
         &mut self,
         shape: &Shape<'_>,
@@ -273,7 +279,8 @@ impl Solver<'_> {
         answer
     }
 
-    /// A name of a class that is neither spelled out nor taken.
+    /// Generates a property name in the pattern class `class` that is neither listed in a schema
+    /// nor already used.
     fn fresh_name(
         &mut self,
         shape: &Shape<'_>,
@@ -307,7 +314,8 @@ impl Solver<'_> {
         self.solve(goals)
     }
 
-    /// Values for everything placed and required, and more properties where a minimum asks.
+    /// Builds an object with values for all chosen and required properties, adding more to reach
+    /// `minProperties`.
     fn fill_properties(&mut self, shape: &Shape<'_>, placed: &Placed, literals: &[Goal]) -> Found {
         let mut wanted = placed.clone();
         for name in &shape.required {
@@ -350,7 +358,8 @@ impl Solver<'_> {
         }
     }
 
-    /// The value is one of those that are excluded as a whole: try it with one more property.
+    /// Retries with one more property when the constructed object is excluded by a negated `enum`
+    /// or `const`.
     fn another(&mut self, shape: &Shape<'_>, value: Value, literals: &[Goal]) -> Found {
         let Value::Object(mut entries) = value else { return Found::No };
         let more =
@@ -429,7 +438,8 @@ impl Solver<'_> {
 }
 
 impl<'n> Shape<'n> {
-    /// `None` when no object will do.
+    /// Collects the object constraints from `literals`. Returns `None` if no object can satisfy
+    /// them.
     fn gather(literals: &'n [Goal]) -> Option<Shape<'n>> {
         let mut shape = Shape {
             boxes: Vec::new(),
@@ -502,7 +512,7 @@ impl<'n> Shape<'n> {
         }
     }
 
-    /// What the boxes ask of the value of a property.
+    /// Returns the goals that the object's property schemas impose on the value of one property.
     fn goals_of(&self, kind: &Kind<'_>) -> Vec<Goal> {
         let mut goals = Vec::new();
         for (props, side) in &self.boxes {
@@ -524,7 +534,8 @@ impl<'n> Shape<'n> {
         goals
     }
 
-    /// Whether some box has for this name the very node that is to be broken.
+    /// Returns whether the object must already satisfy the same schema for `name` as `props` has,
+    /// so that this property cannot violate `props`.
     fn keeps(&self, props: &Props, name: &str) -> bool {
         let Some(wanted) = props.named(name) else { return false };
         self.boxes.iter().any(|(known, _)| match known.named(name) {
@@ -533,7 +544,8 @@ impl<'n> Shape<'n> {
         })
     }
 
-    /// Returns whether some box asks the same of names without a spelling as `props` does.
+    /// Returns whether the object must already satisfy the same constraints on unlisted names as
+    /// `props` has.
     fn keeps_unspelled(&self, props: &Props) -> bool {
         let key = |(pattern, inner): &(Pattern, Node)| (Arc::clone(&pattern.text), inner.id);
         self.boxes.iter().any(|(known, _)| {
@@ -556,7 +568,8 @@ impl<'n> Shape<'n> {
         nodes
     }
 
-    /// The lenient level: only the reader declares it, and the writer leaves its objects open.
+    /// Returns whether the lenient level assumes that the writer never sends `name`: only the
+    /// reader declares it, and the writer allows additional properties.
     fn is_unused(&self, name: &str) -> bool {
         self.reader_declares.iter().any(|declared| declared.has(name))
             && !self.writer_declares.iter().any(|declared| declared.has(name))
@@ -577,7 +590,7 @@ impl<'n> Shape<'n> {
             && self.writer_is_open()
     }
 
-    /// Whether the writer says nothing of the names that it does not declare.
+    /// Returns whether the writer schema leaves undeclared properties unconstrained.
     fn writer_is_open(&self) -> bool {
         self.boxes
             .iter()

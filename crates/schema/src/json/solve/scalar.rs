@@ -1,4 +1,4 @@
-//! Values without parts: numbers and strings.
+//! Constructs numbers and strings that satisfy the solver's constraints.
 
 use super::{Found, Goal, Solver, TOO_MUCH, TOO_MUCH_WHY, better};
 use crate::json::node::Form;
@@ -8,14 +8,15 @@ use crate::json::regular::{Search, Wanted, search};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Candidates that are tried before a search is given up.
+/// Maximum number of numeric candidates tried before the search gives up.
 const TRIES_MAX: u64 = 600;
-/// Strings that are tried where the automata only approximate the patterns.
+/// Maximum number of strings tried when the automata only approximate the regex patterns.
 const STRING_TRIES_MAX: usize = 8;
-/// Longest string that is written out as a witness.
+/// Maximum length of a string built as a counterexample.
 const STRING_LEN_MAX: u64 = 2_000;
 
-/// The interval and the step that the positive literals leave.
+/// Combined numeric constraints: lower and upper bounds as (value, is exclusive), and the required
+/// multiple.
 #[derive(Default)]
 struct Numbers {
     low: Option<(Ratio, bool)>,
@@ -24,7 +25,8 @@ struct Numbers {
 }
 
 impl Numbers {
-    /// `None` when exact arithmetic does not reach.
+    /// Collects the numeric constraints from `literals`. Returns `None` if exact arithmetic
+    /// overflows.
     fn gather(literals: &[Goal]) -> Option<Numbers> {
         let mut numbers = Numbers::default();
         for goal in literals {
@@ -73,7 +75,8 @@ impl Numbers {
         Some(())
     }
 
-    /// Multiples of `step` in the interval, at most [`TRIES_MAX`]; and whether these are all.
+    /// Returns up to [`TRIES_MAX`] multiples of `step` within the bounds, and whether the list is
+    /// complete.
     fn multiples(&self, step: Ratio) -> Option<(Vec<Ratio>, bool)> {
         let first = match self.low {
             Some((low, exclusive)) => {
@@ -119,7 +122,7 @@ impl Solver<'_> {
         else {
             return Found::Unsure("a number is too large for exact arithmetic", None);
         };
-        // Every multiple of the step is a multiple of what it must not be a multiple of.
+        // Unsatisfiable if every multiple of the step is also a forbidden multiple.
         if never_other_than(step, literals) {
             return Found::No;
         }
@@ -154,7 +157,7 @@ impl Solver<'_> {
         let mut answer = Found::No;
         for candidate in candidates {
             let Some(value) = candidate.to_value() else { continue };
-            // What is not exact as a double is another number, and judged as that.
+            // A candidate that a double cannot represent is checked as its rounded value.
             match self.meets(&value, literals) {
                 Some(true) => return Found::Yes(value),
                 Some(false) if Ratio::of_value(&value) == Some(*candidate) => {}
@@ -226,7 +229,7 @@ impl Solver<'_> {
     }
 }
 
-/// Whether every multiple of `step` breaks a "not a multiple of".
+/// Returns whether every multiple of `step` violates a negated `multipleOf` in `literals`.
 fn never_other_than(step: Ratio, literals: &[Goal]) -> bool {
     literals.iter().any(|goal| match &goal.node.form {
         Form::MultipleOf(other) if !goal.positive => step.is_multiple_of(*other) == Some(true),
@@ -234,8 +237,8 @@ fn never_other_than(step: Ratio, literals: &[Goal]) -> bool {
     })
 }
 
-/// Numbers of an interval without a step: enough of them to get around what is excluded. Complete
-/// only where the interval is empty or one number.
+/// Returns sample numbers from an interval with no `multipleOf`, and whether the list is complete,
+/// which it is only for an empty or single-point interval.
 fn dense(numbers: &Numbers) -> Option<(Vec<Ratio>, bool)> {
     if let (Some((low, low_open)), Some((high, high_open))) = (numbers.low, numbers.high) {
         let order = low.compare(high)?;
@@ -273,7 +276,7 @@ fn dense(numbers: &Numbers) -> Option<(Vec<Ratio>, bool)> {
     Some((found, false))
 }
 
-/// Any string of a length in the interval that is not excluded.
+/// Returns a string with a length between `min` and `max` that is not in `excluded`.
 fn plain_string(min: u64, max: Option<u64>, excluded: &BTreeSet<String>) -> Found {
     let mut min = min;
     if min == 0 {
@@ -286,7 +289,7 @@ fn plain_string(min: u64, max: Option<u64>, excluded: &BTreeSet<String>) -> Foun
     if min > STRING_LEN_MAX {
         return Found::Unsure("the witness would be too long to write out", None);
     }
-    // More strings of one length than are excluded, because the last characters vary.
+    // Try one more distinct string than are excluded, so that at least one is allowed.
     let len = usize::try_from(min).expect("below the bound above");
     for at in 0..=excluded.len() {
         let tail =
