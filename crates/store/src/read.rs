@@ -1,11 +1,10 @@
-//! The threads that read from the disk what memory no longer has.
+//! The reader threads, which serve reads that miss the tail cache.
 //!
-//! There are few, so that one that waits for a disk does not make all others wait. What they read stays
-//! out of the tail cache, so a reader of old history takes no memory from those who follow the end; much
-//! of it is read ahead (`ahead`).
+//! There are several, so that one slow disk read does not block all others. Their results bypass
+//! the tail cache, so reading history does not evict what tailing consumers need.
 //!
-//! Law: no byte leaves here unless its checksums hold and it is what the topic meant. What does
-//! not hold stops the topic; but what was moved elsewhere meanwhile is read there.
+//! Invariant: only data with valid checksums is returned. Corruption stops the topic, unless the
+//! data has moved meanwhile, in which case the read is retried at its new location.
 
 use crate::error::ReadError;
 use crate::segment::{Messages, OpenExtent, Piece};
@@ -19,13 +18,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Threads that read.
+/// Number of reader threads.
 pub(crate) const READERS: usize = 2;
-/// Most extents kept open between reads, each with its index and what was read with it.
+/// Maximum number of extents kept open between reads, each with its index and read buffer.
 const EXTENTS_MAX: usize = 16;
-/// What a read costs in the queue, so that a thread takes one.
+/// The nominal size of a read in the queue, chosen so that a thread dequeues one read at a time.
 pub(crate) const READ_COST: usize = 1;
-/// Most extents, or parts of journal files, that one read takes from: others wait for it.
+/// Maximum number of extents or journal ranges that one read visits, so that it cannot starve other
+/// reads.
 const STRETCHES_MAX: usize = 16;
 
 mod ahead;
@@ -36,26 +36,25 @@ use ahead::AheadDisk;
 pub(crate) use failure::{Failure, explain};
 pub(crate) use files::Files;
 
-/// What the threads that read have in common.
+/// State shared by the reader threads.
 pub(crate) struct Readers {
     shared: Arc<Shared>,
     files: Files,
-    /// Extents used last, the latest at the back, each with how often journal files had been written
-    /// again when it was opened. One that is being read is not among them.
+    /// LRU cache of open extents, most recent last, each with the journal's rewrite count when it
+    /// was opened. An extent is removed while it is being read.
     open: Mutex<VecDeque<(u64, OpenExtent)>>,
 }
 
 impl Readers {
-    /// Before any file is open.
     pub(crate) fn new(shared: Arc<Shared>) -> Readers {
         let ahead = AheadDisk::new(Arc::clone(&shared.disk), shared.options.background);
         let files = Files::new(Arc::clone(&shared), Arc::new(ahead));
         Readers { shared, files, open: Mutex::default() }
     }
 
-    /// Works until the queue is closed and empty.
+    /// Serves reads until the queue is closed and empty.
     pub(crate) fn run(&self) {
-        // One at a time, as others take what follows.
+        // Take one read at a time, leaving the rest to the other threads.
         while let Some(reads) = self.shared.reads.drain(READ_COST) {
             for Read { topic, wanted } in reads {
                 match wanted {
@@ -82,7 +81,7 @@ impl Readers {
         Ok(answer)
     }
 
-    /// Reads on until `answer` has what it wants, or others wait.
+    /// Fills `sink` until the limit, the end of the topic or `READ_RANGES_MAX` is reached.
     fn fill<A: Answer>(
         &self,
         topic: &Topic,
@@ -97,17 +96,17 @@ impl Readers {
             let (plan, next) = (state.plan_read(from, limit), state.committed_end);
             drop(state);
             let Some(stretch) = &plan else {
-                // What there was to read from here on is gone.
+                // No messages remain from this offset on.
                 answer.pass(next.max(from));
                 break;
             };
             match self.carry_out(topic, stretch, limit, &mut answer) {
                 Ok(true) => stretches += 1,
                 Ok(false) => break,
-                // What was read is good; the next read meets the failure first.
+                // Return what was read; the next read will hit the failure.
                 Err(_) if !answer.is_empty() => break,
                 Err(failure) => {
-                    // It may have been compacted, or be gone for good: then it is looked for again.
+                    // If compaction or retention has changed the location, plan the read again.
                     let meant = |state: &TopicState| state.plan_read(from, limit) == plan;
                     if let Some(error) = explain(&self.shared, topic, failure, &meant) {
                         return Err(error);
@@ -118,7 +117,7 @@ impl Readers {
         Ok(answer)
     }
 
-    /// Reads what is wanted of `stretch`; whether there is room for more.
+    /// Reads `range` into `sink`. Returns whether the sink can take more.
     fn carry_out(
         &self,
         topic: &Topic,
@@ -146,14 +145,14 @@ impl Readers {
         }
         self.keep(opened, open);
         if whole {
-            // What follows up to its end was finished and not kept.
+            // The remaining offsets of the extent were dropped by compaction.
             answer.pass(stretch.extent.end.max(answer.next()));
         }
         Ok(whole)
     }
 
-    /// The extent of `stretch`, open, and how often journal files had been written again then. Nobody
-    /// else has it meanwhile.
+    /// Takes the extent of `range` from the cache for exclusive use, or opens it. Also returns the
+    /// journal's current rewrite count.
     fn extent(&self, topic: &Topic, stretch: &Stretch) -> Result<(u64, OpenExtent), Failure> {
         let Stretch { extent, index } = stretch;
         let rewrites = self.shared.rewrites.load(Acquire);
@@ -177,12 +176,12 @@ impl Readers {
         let (open, flaw) = opened.map_err(fail)?;
         if let Some(flaw) = flaw {
             let path = self.shared.path(extent.file);
-            tracing::warn!(topic = %topic.id, path = %path.display(), position = flaw.position, "an index does not hold; reading takes longer without it");
+            tracing::warn!(topic = %topic.id, path = %path.display(), position = flaw.position, "segment index is damaged; falling back to a slower scan");
         }
         Ok((rewrites, open))
     }
 
-    /// Keeps an extent open for the next read.
+    /// Puts an open extent back into the cache.
     fn keep(&self, rewrites: u64, extent: OpenExtent) {
         let mut open = self.open.lock();
         if open.len() >= EXTENTS_MAX {
@@ -218,15 +217,14 @@ impl Readers {
     }
 }
 
-/// What a read fills.
+/// The result buffer of a disk read: records for a consumer, or frames for another log.
 trait Answer {
-    /// Where to read on.
+    /// Returns the next offset to read.
     fn next(&self) -> u64;
-    /// Nothing more is there below `to`.
+    /// Skips ahead to offset `to`, because there are no more messages below it.
     fn pass(&mut self, to: u64);
-    /// Whether it has nothing yet.
     fn is_empty(&self) -> bool;
-    /// Takes what is wanted of a frame; whether there is room for more.
+    /// Adds messages of one frame, up to `limit`. Returns whether the sink can take more.
     fn take(&mut self, topic: &Topic, messages: Messages, limit: ReadLimit) -> bool;
 }
 

@@ -1,16 +1,13 @@
-//! From the bytes of a crashed process back to the state of every topic.
+//! Crash recovery: rebuilds the state of every topic from the last checkpoint and the journal after
+//! it.
 //!
-//! It begins with the last checkpoint, and reads the journal files after it.
+//! A torn write at the end of the journal was never guaranteed durable and is discarded with a
+//! warning (see [`torn`](crate::recover::torn)). Damage anywhere else stops the topics that it may
+//! affect. A corrupt frame's topic is known from its header or, if exactly one frame is missing,
+//! from the next frame. If more are missing, every topic is suspect until its next messages
+//! continue without a gap.
 //!
-//! Two kinds of damage are kept apart. What is torn at the end was never promised to survive
-//! ([`torn`](crate::recover::torn)): it is left out, with one warning, and void from then on. Damage
-//! anywhere else hit what was promised: the topics it may have hit are stopped, and named.
-//!
-//! Whose frame was damaged is known when its header holds; else from the frame after it, which
-//! names the topic before, when exactly one is missing. When more are missing, every topic known
-//! so far is suspect until its next messages follow on exactly from those before.
-//!
-//! Law: no bytes make it panic, and nothing readable of a topic that is not stopped is lost.
+//! Invariant: no input causes a panic, and a topic that is not stopped loses no readable message.
 
 use crate::compact::Sealed;
 use crate::compact::checkpoint::{self, Checkpoint, Copies};
@@ -39,42 +36,43 @@ mod torn;
 mod files;
 mod frames;
 
-/// What recovery found.
+/// The state of the log as recovery found it.
 #[derive(Debug, Default)]
 pub(crate) struct Recovered {
-    /// State of each topic that the log has anything of.
+    /// The state of each topic that has data in the log.
     pub topics: HashMap<TopicId, TopicState>,
-    /// Journal files that are not sealed, each with its first log sequence number.
+    /// Maps each unsealed journal file to its first log sequence number.
     pub files: BTreeMap<u64, u64>,
-    /// Files that wait to be journal files again.
+    /// Spare files that can be reused as journal files.
     pub spares: Vec<PathBuf>,
-    /// Files that nothing needs any more.
+    /// Files that are no longer needed and can be deleted.
     pub obsolete: Vec<PathBuf>,
-    /// What the background work goes on from.
+    /// The initial state for log maintenance.
     pub sealed: Sealed,
-    /// Sequence of the next file.
+    /// Sequence number of the next journal file.
     pub next_sequence: u64,
-    /// Where the next frame goes.
+    /// The end of the journal, at which the writer continues.
     pub tip: Tip,
-    /// Number of the checkpoint that both copies are at least; 0 if there is none.
+    /// The checkpoint id that both copies have reached; 0 if there is none.
     pub checkpoint: u64,
-    /// The latest process start that wrote any of it.
+    /// The highest incarnation (process start counter) that wrote any part of the log.
     pub incarnation: u32,
-    /// A power loss may have taken topics of which nothing is left.
+    /// Whether a power loss may have erased all data of some topics from the end of the journal.
     pub tail_lost: bool,
-    /// Where frames are missing of topics that are not all known.
+    /// The first damage in which the lost frames may belong to any topic.
     pub unknown: Option<Damage>,
-    /// Where progress may be missing of topics that are not stopped.
+    /// The first damage that may have lost subscription progress of topics that remain usable.
     pub lost_progress: Option<Damage>,
-    /// The newest journal files, if only the kernel may have some of them.
+    /// The newest journal files, which may be partly in the page cache only and must be made
+    /// durable before use.
     pub unsecured: Vec<Unsecured>,
-    /// Messages that the journal should have and has not, by topic.
+    /// The offset ranges that are missing from the journal, by topic.
     pub lost: Vec<(TopicId, Range<u64>)>,
-    /// A torn end of the journal: its file, where it begins, and its bytes.
+    /// The torn write at the end of the journal, if any: file, byte offset and length.
     pub torn: Option<(PathBuf, u64, u64)>,
 }
 
-/// Reads the log in `dir`.
+/// Recovers the log in `dir` from its checkpoint and journal.
 pub(crate) fn recover(
     disk: &dyn Disk,
     dir: &Path,
@@ -117,7 +115,7 @@ pub(crate) fn replay_journal(
         && safe_id < checkpoint.id
         && let Err(error) = checkpoint::store(disk, dir, checkpoint)
     {
-        // The other copy, if it comes to that, needs what this one does not.
+        // Delete nothing: the older copy may still need files that the newer one does not.
         tracing::warn!(%error, "cannot write the second copy of the checkpoint");
         obsolete.clear();
         mended = false;
@@ -164,13 +162,14 @@ pub(crate) fn replay_journal(
     Ok(recovery.finish(files))
 }
 
-/// Compacted files count; the low bits of journal files are their sequence.
+/// Folds the highest counter of compacted files. Skips level 0, whose low bits are a journal
+/// sequence number.
 fn highest_count(highest: u64, (level, count): (u8, u64)) -> u64 {
     if level == 0 { highest } else { highest.max(count) }
 }
 
-/// The state of topics by the checkpoint, before the journal is read. A file that it needs and that is
-/// not `there` stops them.
+/// Builds the topics' state from the checkpoint, before journal replay. A topic is stopped if one
+/// of its segments is not in `present`.
 fn restore(
     dir: &Path,
     checkpoint: Option<&Checkpoint>,
@@ -200,47 +199,49 @@ fn restore(
 struct Recovery<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
-    /// This running of the machine.
+    /// The current boot id of the machine.
     boot: Option<[u8; 16]>,
-    /// Log sequence number of the next frame; unknown before the first header that holds.
+    /// Expected log sequence number of the next frame; `None` before the first valid header.
     expected: Option<u64>,
-    /// Whether this file's header says which log sequence numbers it may have.
+    /// Whether the current file has a valid header, which bounds its log sequence numbers.
     bounded: bool,
-    /// Where something unreadable began that is not yet explained.
+    /// Start of an unreadable range that has not been attributed to a topic yet.
     hole: Option<Place>,
-    /// Whether the last frame is the mark of a clean close.
+    /// Whether the last frame read is the marker of a clean close.
     marked: bool,
-    /// Byte of the last file where what counts of it ends.
+    /// Byte offset at which the valid data of the current file ends.
     end: u64,
-    /// The same of all files, and whether something is missing there.
+    /// For each replayed file, the end of its valid data and whether it ends in an unreadable
+    /// range.
     ends: Vec<(u64, bool)>,
-    /// The first hole of which nobody knows whose frames it took.
+    /// The first unreadable range whose frames may belong to any topic.
     wide: Option<Place>,
-    /// Topics that a hole may have hit.
+    /// Topics that may have lost frames in an unreadable range, with its position.
     suspects: BTreeMap<TopicId, Place>,
-    /// Topics of the checkpoint that were inherited later than the frame that is read, by when.
+    /// Checkpointed topics that adopted segments at a later point of the journal than replay has
+    /// reached, ordered by that log sequence number.
     inherited: BTreeMap<(u64, TopicId), TopicState>,
     found: Recovered,
     seen: RecoveryProgress,
     progress: &'a mut dyn FnMut(RecoveryProgress),
 }
 
-/// A byte of a journal file.
+/// A byte position in the journal.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place {
-    /// Sequence of the file.
+    /// Sequence number of the journal file.
     pub file: u64,
-    /// Byte in it.
+    /// Byte offset in the file.
     pub position: u64,
 }
 
 impl Recovery<'_> {
-    /// Journal file `sequence`, and maybe later ones, should be there.
+    /// Records that journal file `sequence`, and possibly later ones, is missing.
     fn missing(&mut self, sequence: u64) {
         self.hole.get_or_insert(Place { file: sequence, position: 0 });
     }
 
-    /// Enters a file.
+    /// Starts replaying the file at index `at`, and checks that it continues the previous one.
     fn begin(&mut self, files: &[Found], at: usize) {
         let Found { sequence, path, header, .. } = &files[at];
         let before = at.checked_sub(1).map(|at| &files[at]);
@@ -263,15 +264,15 @@ impl Recovery<'_> {
             && counts == Some(start_lsn)
             && expected < start_lsn
         {
-            // Everything before it was durable when it was begun.
+            // All earlier frames were durable when this file was created, so the gap is damage.
             let hole = self.hole.take().unwrap_or(Place { file: *sequence, position: 0 });
             self.lack(start_lsn - expected, header.previous, header.previous_extras, hole);
             self.expected = Some(start_lsn);
         }
     }
 
-    /// Goes from a file to a later one, or to this start of the process: power may have been
-    /// lost between them.
+    /// Checks for a possible power loss between one journal file and the next, or the current
+    /// process start. `to` holds the later incarnation and boot id.
     fn pass_over(&mut self, from: Option<FileHeader>, to: Option<(u32, [u8; 16])>) {
         let (Some(from), Some((incarnation, boot))) = (from, to) else { return };
         let same_boot = from.boot == boot && boot != [0; 16];

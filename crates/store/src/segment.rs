@@ -1,14 +1,8 @@
-//! Sealed files: what stands behind the frames of a file that is full, and how messages are read from
-//! it. The layout is in `docs/formats/segment.md`; a golden file pins it.
+//! Sealed segment files. After its frames, a segment has the sparse indexes of its extents, a topic
+//! directory and a footer, so it is self-describing. `docs/formats/segment.md` has the layout.
 //!
-//! A journal file is sealed in place; a compacted one is written sealed. Behind the frames come the
-//! indexes of extents, then a directory of the topics that the file has, then a footer. So a file says
-//! all by itself what it has, wherever it is.
-//!
-//! What this leaves to others: when files are sealed and compacted, and which of them a topic needs.
-//!
-//! Law: nothing here is believed without its checksum, and each begins with the file's number, so that
-//! what a file had in a former life is never taken for what it has.
+//! A journal file is sealed in place; a compacted file is written already sealed. Checksums are
+//! seeded with the file number, so stale data in a recycled file is never accepted.
 
 use crate::disk::{DiskFile, read_new_available};
 use crate::format::directory::{self, Directory};
@@ -25,37 +19,36 @@ mod write;
 pub(crate) use read::{Flaw, Messages, OpenExtent, Piece};
 pub(crate) use write::FileWriter;
 
-/// Format version of what stands behind the frames.
+/// Format version of a segment's indexes, topic directory and footer.
 pub const SEGMENT_VERSION: u32 = 3;
-/// Bytes of the footer, the last ones of a sealed file.
+/// Size in bytes of the footer at the end of a sealed segment.
 pub(crate) const FOOTER_LEN: usize = 64;
 const FOOTER_MAGIC: &[u8; 8] = b"DANUBEFT";
-/// In a journal file all this begins at a multiple of so many bytes: no page that has a frame is
-/// written again.
+/// Alignment of the index section in a sealed journal file, so that sealing never rewrites a page
+/// that holds frames.
 const SEAL_ALIGN: u64 = 4 << 10;
-/// Bytes written at once, as the journal's syncs may have to wait for them.
+/// Bytes per write while sealing. Small, because journal fsyncs may queue behind it.
 const PIECE: usize = 128 << 10;
 
-/// The end of a sealed file.
+/// The footer of a sealed segment, which locates its indexes and topic directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Footer {
-    /// CRC-32C of the directory.
+    /// CRC-32C of the topic directory.
     pub directory_crc: u32,
-    /// Byte where the frames end and the indexes begin.
+    /// Byte offset at which the frames end and the indexes begin.
     pub sealed_at: u64,
-    /// Byte where the directory begins.
+    /// Byte offset of the topic directory.
     pub directory_at: u64,
-    /// Bytes of the directory.
     pub directory_len: u64,
-    /// Log sequence number that the newest journal file began with when the directory was made: later
-    /// directories have higher ones.
+    /// First log sequence number of the newest journal file when the segment was sealed. Orders the
+    /// topic directories of different segments by age.
     pub lsn: u64,
-    /// Topics in the directory.
+    /// Number of topics in the directory.
     pub topics: u32,
 }
 
 impl Footer {
-    /// Bytes as they stand in file `file`.
+    /// Encodes the footer, with a checksum seeded by the file number `file`.
     pub(crate) fn encode(&self, file: u64) -> [u8; FOOTER_LEN] {
         let mut bytes = [0; FOOTER_LEN];
         bytes[..8].copy_from_slice(FOOTER_MAGIC);
@@ -69,7 +62,7 @@ impl Footer {
         bytes
     }
 
-    /// Reads the footer of file `file`; `None` for anything that is not a whole one of our version.
+    /// Decodes the footer of file `file`. Returns `None` if it is corrupt or has another version.
     pub(crate) fn decode(bytes: &[u8; FOOTER_LEN], file: u64) -> Option<Footer> {
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
@@ -89,8 +82,8 @@ fn footer_crc(bytes: &[u8; FOOTER_LEN], file: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), &bytes[12..])
 }
 
-/// What stands behind the frames of file `file` from byte `at` on: `parts` with their indexes, and what
-/// is known of their topics. The extents learn where their indexes are.
+/// Encodes the indexes, topic directory and footer that start at byte offset `at` of file `file`.
+/// Stores each index's position in its extent in `parts`.
 pub(crate) fn lay_out(
     file: u64,
     at: u64,
@@ -121,8 +114,8 @@ pub(crate) fn lay_out(
     bytes
 }
 
-/// Seals journal file `number`, which is full: all of this is durable when it returns. `wrote` hears of
-/// bytes written. On an error the file is as good as before, and the extents have no index.
+/// Seals the full journal file `number` and syncs it, calling `on_write` with the size of each
+/// write. On an error the file's frames are intact and the extents have no index.
 pub(crate) fn seal(
     file: &dyn DiskFile,
     number: u64,
@@ -132,7 +125,7 @@ pub(crate) fn seal(
     wrote: &mut dyn FnMut(u64),
 ) -> io::Result<()> {
     let len = file.len()?;
-    // What a crash left without a checkpoint is written again in its place.
+    // Overwrite a seal that a crash left without a checkpoint.
     let at = read_footer(file, number)?.map_or(len, |footer| footer.sealed_at);
     let at = at.next_multiple_of(SEAL_ALIGN);
     let bytes = lay_out(number, at, lsn, parts, topics);
@@ -150,13 +143,13 @@ pub(crate) fn seal(
         file.sync_data()
     });
     sealed.inspect_err(|_| {
-        // Half of it is of no use, and the room may be.
+        // Free the space of the partial seal.
         let _ = file.set_len(len.min(at));
         parts.iter_mut().for_each(|(_, part)| part.extent = part.bare());
     })
 }
 
-/// The footer of file `number`, if it is sealed.
+/// Reads the footer of file `number`. Returns `None` if the file is not sealed.
 fn read_footer(file: &dyn DiskFile, number: u64) -> io::Result<Option<Footer>> {
     let Some(at) = file.len()?.checked_sub(FOOTER_LEN as u64) else { return Ok(None) };
     let bytes = read_new_available(file, at, FOOTER_LEN)?;
@@ -164,7 +157,8 @@ fn read_footer(file: &dyn DiskFile, number: u64) -> io::Result<Option<Footer>> {
     Ok(footer.filter(|footer| footer.sealed_at <= at))
 }
 
-/// Footer and directory of file `number`; `None` unless it is sealed and both hold.
+/// Reads the footer and topic directory of file `number`. Returns `None` if the file is not sealed
+/// or either is corrupt.
 pub(crate) fn read_directory(
     file: &dyn DiskFile,
     number: u64,
@@ -182,7 +176,8 @@ pub(crate) fn read_directory(
     let holds = crc32c::crc32c(&bytes) == footer.directory_crc;
     let mut topics = directory::decode(&bytes, footer.topics).filter(|_| holds);
     if is_inherited(number) {
-        // What it says is older than all that this log has said, and in the numbers of another one.
+        // An adopted segment's directory predates all of this log's, and uses the other log's
+        // numbers.
         footer.lsn = 0;
         for point in topics.iter_mut().flat_map(|topics| topics.values_mut()) {
             point.extents.iter_mut().for_each(|extent| extent.file = number);

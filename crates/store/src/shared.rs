@@ -1,6 +1,6 @@
-//! What the handles, the writer and the reader of one store have in common.
+//! The state and queued commands that the log's handles and threads share.
 //!
-//! Lock order, where two are held: the table of topics, then a topic's state, then that of the topic that it is a
+//! Lock order: the topic table, then a topic's state, then the state of the topic that it is a
 //! branch of.
 
 use crate::disk::Disk;
@@ -36,12 +36,12 @@ pub(crate) mod queue;
 pub(crate) mod waiting;
 pub(crate) mod wake;
 
-/// What an append got.
+/// The offsets assigned to a successful append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
-    /// Offset of its first record.
+    /// Offset of the first record.
     pub first: Offset,
-    /// Records; their offsets follow one another.
+    /// Number of records; their offsets are consecutive.
     pub count: u32,
 }
 
@@ -54,83 +54,79 @@ impl From<Refused> for AppendError {
     }
 }
 
-/// A callback that is called once, with the outcome.
+/// A completion callback, called once with the result.
 pub(crate) type Done<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
-/// Work for the writer.
+/// A request to the writer thread.
 pub(crate) enum Command {
-    /// An append or a recording of progress.
+    /// Writes one frame: messages, subscription progress or topic metadata.
     Write(Write),
-    /// A topic was deleted: say so in the journal.
+    /// Writes a tombstone for a deleted topic.
     Forget(Arc<Topic>),
-    /// Open a producer anew, after everything that was asked before.
+    /// Starts a new epoch for an idempotent producer, after all earlier writes.
     Open(Open),
-    /// Go on in a new file, so that the present one can be given back.
+    /// Starts a new journal file, so that the current one can be reclaimed.
     Roll,
-    /// Make everything written so far durable, then say so, and the number of the next frame.
+    /// Syncs everything written so far and returns the next log sequence number.
     Sync(Done<u64, AppendError>),
-    /// Begin to make everything written so far durable, while others are written.
+    /// Starts a background sync of everything written so far.
     SyncSoon,
-    /// Call back; all earlier groups are worked off by then.
+    /// A barrier: runs the callback once all earlier groups have been processed.
     Call(Done<(), Infallible>),
 }
 
-/// A producer to be opened.
+/// A request to start a new epoch for an idempotent producer.
 pub(crate) struct Open {
-    /// Of which topic.
     pub topic: Arc<Topic>,
-    /// Which.
     pub producer: ProducerId,
-    /// Whom to tell.
     pub done: Done<Opened, AppendError>,
 }
 
-/// One frame to be.
+/// A queued write, which becomes one frame.
 pub(crate) struct Write {
-    /// Whose.
     pub topic: Arc<Topic>,
-    /// Epoch of the handle it came through.
+    /// The topic epoch of the caller's handle, for fencing.
     pub epoch: Epoch,
-    /// When it may be acknowledged.
+    /// The durability that the write must reach before it is acknowledged.
     pub sync: WalSyncMode,
-    /// Its content.
     pub work: Work,
-    /// What its answer touches.
+    /// The memory that the completion callback touches, for prefetching.
     pub answer: Footprint,
 }
 
-/// Progress of a topic that belongs to the messages of another, with the epoch of its handle.
+/// Subscription progress to commit atomically with an append: the topic, its handle's epoch and the
+/// records.
 pub(crate) type Also = (Arc<Topic>, Epoch, Vec<ProgressRecord>);
 
-/// Content of a [`Write`], and whom to tell.
+/// The payload of a [`WriteRequest`] and its completion callback.
 pub(crate) enum Work {
-    /// Messages; at their `place`, if they had one in another log.
+    /// Appends messages. `imported` fixes their offset and time if they come from another log.
     Append {
         batch: RecordBatch,
         place: Option<Place>,
         also: Vec<Also>,
         done: Option<Done<Appended, AppendError>>,
     },
-    /// Progress, with its encoded form.
+    /// Records subscription progress; `payload` is the encoding of `records`.
     Record { records: Vec<ProgressRecord>, payload: Vec<u8>, done: Option<Done<(), AppendError>> },
-    /// That the topic, which is empty, begins with what `source` has below `end`. The answer is the frame's log
-    /// sequence number.
+    /// Starts an empty topic as a branch that shares the messages of `source` below offset `end`.
+    /// Completes with the frame's log sequence number.
     Branch { source: Arc<Topic>, end: u64, payload: Vec<u8>, done: Option<Done<u64, AppendError>> },
-    /// What the topic had in another log beside its messages.
+    /// Imports a topic's metadata from another broker's log.
     State { point: Box<TopicPoint>, payload: Vec<u8>, done: Option<Done<(), AppendError>> },
 }
 
-/// Where messages of another log go.
+/// The original offset and time of messages that are imported from another log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place {
-    /// Offset of the first one, above all that the topic has.
+    /// Offset of the first message; must be above all existing offsets of the topic.
     pub first: u64,
-    /// When they were framed.
+    /// The original write time, in milliseconds since the Unix epoch.
     pub time: u64,
 }
 
 impl Work {
-    /// Tells the caller that it failed, if it was not told anything yet.
+    /// Fails the write with `error`, unless it has already been acknowledged.
     pub(crate) fn refuse(self, error: AppendError) {
         match self {
             Work::Append { done, .. } => answer(done, Err(error)),
@@ -141,35 +137,34 @@ impl Work {
     }
 }
 
-/// Calls `done`, if it is still there. A callback that panics must not take the journal with it.
+/// Calls `done` if it is set. Catches a panic in the callback, so that it cannot kill the calling
+/// thread.
 pub(crate) fn answer<T, E>(done: Option<Done<T, E>>, outcome: Result<T, E>) {
     if let Some(done) = done
         && catch_unwind(AssertUnwindSafe(|| done(outcome))).is_err()
     {
-        tracing::error!("a callback of the journal panicked; its caller may wait for ever");
+        tracing::error!("a completion callback of the log panicked; its request may never complete");
     }
 }
 
-/// A question that memory could not answer.
+/// A read that missed the tail cache and is queued for a reader thread.
 pub(crate) struct Read {
-    /// About which topic.
     pub topic: Arc<Topic>,
-    /// What, and whom to tell.
     pub wanted: Wanted,
 }
 
-/// Content of a [`Read`].
+/// The kind of a [`ReadRequest`], with its parameters and completion callback.
 pub(crate) enum Wanted {
-    /// Messages from an offset on.
+    /// Reads records from offset `from` on.
     Messages { from: u64, limit: ReadLimit, done: Done<ReadBatch, ReadError> },
-    /// The same, as another log takes them.
+    /// Reads messages as frames for import into another log.
     Copy { from: u64, limit: ReadLimit, done: Done<Copied, ReadError> },
-    /// The first offset at a time or later.
+    /// Finds the first offset whose timestamp is `time` or later.
     OffsetAt { time: u64, done: Done<Offset, ReadError> },
 }
 
 impl Wanted {
-    /// Tells the caller that there is no answer.
+    /// Fails the read with `error`.
     pub(crate) fn refuse(self, error: ReadError) {
         match self {
             Wanted::Messages { done, .. } => answer(Some(done), Err(error)),
@@ -197,9 +192,9 @@ pub(crate) struct Counters {
     pub files_sealed: AtomicU64,
     pub files_compacted: AtomicU64,
     pub files_removed: AtomicU64,
-    /// Sealed files that are to be compacted, or are too new for that.
+    /// Number of sealed journal files that await compaction or are too recent for it.
     pub waiting: AtomicU64,
-    /// The other sealed files.
+    /// Number of sealed files that do not await compaction.
     pub segments: AtomicU64,
     pub flushes: FlushCounters,
 }
@@ -230,8 +225,8 @@ pub(crate) struct Shared {
     pub has_deleted: AtomicBool,
 
     // Written by the writer thread.
-    /// Maps the sequence number of each journal file to its first log sequence number. The maintenance thread
-    /// removes a file once it is sealed.
+    /// Maps the sequence number of each journal file to its first log sequence number. The
+    /// maintenance thread removes a file once it is sealed and checkpointed.
     pub files: Mutex<BTreeMap<u64, u64>>,
     /// Journal files below this sequence number are durable and never written again.
     pub full_below: AtomicU64,
@@ -264,8 +259,8 @@ pub(crate) struct Shared {
     pub obsolete: Mutex<Vec<PathBuf>>,
 
     // Written by the code that uploads the journal, through `WalReader`.
-    /// Journal files from this sequence number on are not yet uploaded and must not be sealed; `u64::MAX` if
-    /// nothing is being uploaded.
+    /// Journal files from this sequence number on are not yet uploaded and stay unsealed if
+    /// possible; `u64::MAX` if nothing is being uploaded.
     pub shipped_below: AtomicU64,
     /// Number of WAL readers created for each destination (object store, write buffer). Only the newest reader
     /// of a destination is in effect.
@@ -276,7 +271,7 @@ pub(crate) struct Shared {
     // Queues, signals and counters that any thread may write to.
     /// Work for the writer thread.
     pub commands: Queue<Command>,
-    /// Work for the reader thread.
+    /// Work for the reader threads.
     pub reads: Queue<Read>,
     /// Wakes the maintenance thread.
     pub wake: Wake,
@@ -284,26 +279,26 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Path of file `number`.
     pub(crate) fn path(&self, number: u64) -> PathBuf {
         file_path(&self.options.dir, number)
     }
 
-    /// Whether file `number` is a journal file whose bytes cannot be relied on now.
+    /// Returns whether file `number` is a journal file whose contents cannot be trusted because a
+    /// sync failed.
     pub(crate) fn is_unsafe(&self, number: u64) -> bool {
         is_journal(number) && number >= self.unsafe_from.load(Acquire)
     }
 
-    /// All topics, to be looked at one by one.
+    /// Returns all topics, sorted by id, so that the caller need not hold the table's lock.
     pub(crate) fn each_topic(&self) -> Vec<Arc<Topic>> {
         let mut topics: Vec<_> = self.topics.read().values().cloned().collect();
-        // In an order that is the same each time, so that a simulated history can be replayed.
+        // A deterministic order keeps simulation tests reproducible.
         topics.sort_by_key(|topic| topic.id);
         topics
     }
 
-    /// Ends a topic: it holds no memory any more, and files that only it had will go. Returns whether
-    /// the log had anything of it.
+    /// Marks a topic as deleted and frees its memory; maintenance then reclaims its files. Returns
+    /// whether the log had any data of the topic.
     pub(crate) fn release(&self, topic: &Topic) -> bool {
         let mut state = topic.state.lock();
         state.deleted = true;

@@ -1,15 +1,9 @@
-//! Reading ahead, bypassing the page cache.
+//! Read-ahead with direct I/O for a single large sequential reader of old data.
 //!
-//! Who reads much that is old, in order and alone, reads what nobody else wants. An ordinary read
-//! would copy each byte into the operating system's cache, for nobody, and out of it again, and would
-//! wait where that has not read ahead far enough. So what is to come is read by a thread of its own
-//! into memory that is used again, while what was read is checked and handed out. What is in the cache
-//! is read from there.
-//!
-//! What this leaves to others: which bytes are wanted, and whether they hold. Files that still change
-//! are not for this: what was read ahead of them would be of another time.
-//!
-//! Law: a file reads as without it; whatever fails here is read in the ordinary way, which tells.
+//! Buffered reads would copy each byte through the page cache for no benefit and stall when kernel
+//! read-ahead falls behind. Instead, a worker thread fills reusable buffers while earlier data is
+//! verified and delivered. Data that is already in the page cache is read from there, and any
+//! failure falls back to an ordinary read. Use it only for files that no longer change.
 
 use crate::disk::{DIRECT_ALIGN, Disk, DiskFile, UncachedFile};
 use parking_lot::Mutex;
@@ -25,21 +19,21 @@ use worker::{WINDOW_MAX, Wanted, Window, Worker};
 mod policy;
 mod worker;
 
-/// After so many bytes it is looked again whether the cache has what is to come.
+/// Interval in bytes at which read-ahead checks whether the upcoming data is in the page cache.
 const LOOK_BYTES: u64 = 32 << 20;
-/// Less than this is not worth it, in bytes.
+/// Minimum remaining file size in bytes for read-ahead to start.
 const WORTH_BYTES: u64 = 4 << 20;
 
-/// A disk whose files, opened for reading, read ahead.
+/// A [`Disk`] wrapper that adds direct read-ahead to the files that it opens.
 pub(crate) struct AheadDisk {
     disk: Arc<dyn Disk>,
-    /// Files opened so far.
+    /// Number of files opened so far; the source of file ids.
     files: AtomicU64,
     ahead: Arc<Mutex<Ahead>>,
 }
 
 impl AheadDisk {
-    /// One over `disk`, with a thread of its own if `background`.
+    /// Wraps `disk`. Read-ahead runs on its own thread if `background` is set.
     pub(crate) fn new(disk: Arc<dyn Disk>, background: bool) -> AheadDisk {
         let ahead = Ahead {
             disk: Arc::clone(&disk),
@@ -108,7 +102,7 @@ struct AheadFile {
 impl DiskFile for AheadFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let (len, mut filled) = (buffer.len(), 0);
-        // Whoever reads while somebody else is served shares the operating system's cache with others.
+        // If another thread is using read-ahead, read through the page cache instead of waiting.
         let ahead = self.ahead.try_lock();
         let served = ahead.is_some_and(|mut ahead| {
             ahead.serve(self, at, len, &mut |bytes| {
@@ -152,38 +146,39 @@ impl DiskFile for AheadFile {
     }
 }
 
-/// What is read ahead, for one file at a time.
+/// The read-ahead state, which serves one file at a time.
 struct Ahead {
     disk: Arc<dyn Disk>,
     background: bool,
-    /// Streams begun so far.
+    /// Number of streams started so far; the source of stream ids.
     streams: u64,
     policy: Policy,
-    /// Made when it is first needed.
+    /// Created on first use.
     worker: Option<Worker>,
     stream: Option<Stream>,
 }
 
-/// A file that is read ahead.
+/// The read-ahead in progress for one file.
 struct Stream {
-    /// Tells what is on its way for it from what an earlier one has left, of the same file even.
+    /// Distinguishes this stream's pending reads from those of earlier streams, even of the same
+    /// file.
     id: u64,
-    /// Which file it is.
+    /// Id of the file that is being read ahead.
     of: u64,
     file: Arc<dyn UncachedFile>,
-    /// What is there, in order and without a gap.
+    /// The completed reads, contiguous and in file order.
     windows: VecDeque<Window>,
-    /// Byte from which on nothing is asked for yet.
+    /// File offset of the next read to submit.
     next: u64,
-    /// Byte up to which anything can be.
+    /// File offset at which read-ahead stops: the file length rounded down to a block.
     end: u64,
-    /// Byte at which it is looked again whether the cache has what is to come.
+    /// File offset at which to check again whether the upcoming data is in the page cache.
     look_at: u64,
 }
 
 impl Ahead {
-    /// Hands `len` bytes of `file` from byte `at` on to `take`, in order; or says that they are to be
-    /// read in the ordinary way.
+    /// Passes `len` bytes of `file` at offset `at` to `take`, in order. Returns `false` if the
+    /// caller must do an ordinary read instead.
     fn serve(
         &mut self,
         file: &AheadFile,
@@ -221,7 +216,7 @@ impl Ahead {
         true
     }
 
-    /// Begins to read `file` ahead from byte `at` on, if that is of use.
+    /// Starts read-ahead of `file` at offset `at` if it is worthwhile. Returns whether it started.
     fn begin(&mut self, file: &AheadFile, at: u64) -> bool {
         self.stop();
         let unit = DIRECT_ALIGN as u64;
@@ -231,7 +226,7 @@ impl Ahead {
             return false;
         }
         let opened = self.disk.open_uncached(&file.path);
-        // What comes next may be there because it was read ahead in the ordinary way.
+        // Probe halfway to the end, because kernel read-ahead may have cached the next few pages.
         let opened = opened.ok().filter(|opened| !opened.is_in_cache(next.midpoint(end)));
         if self.worker.is_none() && opened.is_some() {
             self.worker = Worker::begin(self.background).ok();
@@ -249,7 +244,7 @@ impl Ahead {
         true
     }
 
-    /// Sees to it that all from byte `at` to byte `end` is there, if that can be.
+    /// Waits until the byte range `at..end` is buffered. Returns `false` if read-ahead should stop.
     fn reach(&mut self, at: u64, end: u64) -> bool {
         let (Some(stream), Some(worker)) = (&mut self.stream, &mut self.worker) else {
             return false;
@@ -260,7 +255,7 @@ impl Ahead {
                 return false;
             }
         }
-        // The others may be wanted again: the next read may begin a little before the end of this one.
+        // Release only windows that end before `at`: the next read may overlap this one slightly.
         while stream.windows.front().is_some_and(|window| window.end() <= at) {
             stream.windows.pop_front().into_iter().for_each(|window| worker.give_back(window));
         }
@@ -268,7 +263,7 @@ impl Ahead {
         while stream.windows.back().is_none_or(|last| last.end() < end) {
             let Some(window) = worker.next() else { return false };
             if window.stream != stream.id {
-                // What an earlier one has left.
+                // Left over from an earlier stream.
                 worker.give_back(window);
                 stream.ask(worker);
             } else if window.is_whole() {
@@ -281,7 +276,7 @@ impl Ahead {
         stream.windows.front().is_some_and(|first| first.at <= at)
     }
 
-    /// Lets go what is read ahead.
+    /// Stops read-ahead and releases its buffers.
     fn stop(&mut self) {
         let (Some(stream), Some(worker)) = (self.stream.take(), &mut self.worker) else { return };
         stream.windows.into_iter().for_each(|window| worker.give_back(window));
@@ -289,7 +284,7 @@ impl Ahead {
 }
 
 impl Stream {
-    /// Asks for what is to come, as far as there is room.
+    /// Submits further reads while the worker has free buffers.
     fn ask(&mut self, worker: &mut Worker) {
         while self.next < self.end && worker.has_room() {
             let len = WINDOW_MAX.min(self.end - self.next);

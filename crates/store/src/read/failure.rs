@@ -1,6 +1,5 @@
-//! Why something could not be read, and what that means for its topic.
-//!
-//! Law: only bytes that should be there and are not stop a topic; what moves is read again.
+//! Classifies a failed read as an I/O error, as corruption that stops the topic, or as data that
+//! has moved and must be read again.
 
 use crate::error::{Damage, ReadError};
 use crate::segment::Flaw;
@@ -9,29 +8,28 @@ use crate::topic::{Stretch, Topic, TopicState};
 use danube_core::Offset;
 use std::io;
 
-/// Why something cannot be read just now that a failed sync has left in doubt.
-pub(super) const MOVING: &str = "it is being written again elsewhere";
+/// Error text for data that is temporarily unreadable because it is being rewritten or renamed.
+pub(super) const MOVING: &str = "the data is being moved to another journal file";
 
-/// Why something could not be read, and where.
+/// A failed disk read, with the message offset and file number.
 pub(crate) struct Failure {
     offset: u64,
     file: u64,
     what: What,
 }
 
-/// Kinds of [`Failure`].
+/// The cause of a [`ReadFailure`].
 enum What {
-    /// The disk refused.
     Io(io::Error),
-    /// The bytes are not those that were written, from this one on.
+    /// Corrupt data: its byte offset in the file, and a description.
     Damaged(u64, &'static str),
 }
 
 impl Failure {
-    /// The disk refused to read `stretch` from `offset` on.
+    /// Wraps an I/O error from reading `range` at message offset `offset`.
     pub(crate) fn io(stretch: &Stretch, offset: u64, error: io::Error) -> Failure {
         let what = match error.kind() {
-            // A sealed file that is not there any more is damage, and no state of the disk.
+            // A missing segment is data loss, not a transient I/O error.
             io::ErrorKind::NotFound if stretch.index.is_none() => {
                 What::Damaged(0, "the file is missing")
             }
@@ -40,15 +38,16 @@ impl Failure {
         Failure { offset, file: stretch.extent.file, what }
     }
 
-    /// `flaw` was met in `stretch`, at `offset`.
+    /// Wraps corruption that was found while reading `range` at message offset `offset`.
     pub(crate) fn damage(stretch: &Stretch, offset: u64, flaw: &Flaw) -> Failure {
         let what = What::Damaged(flaw.position, flaw.what);
         Failure { offset: offset.max(flaw.lost.start), file: stretch.extent.file, what }
     }
 }
 
-/// Tells why, and stops the topic if its bytes are damaged. `None` if that is not what is `meant` any
-/// more, so that it has to be looked for again.
+/// Converts a failed read into a [`ReadError`], and stops the topic if its data is corrupt. Returns
+/// `None` if `is_current` reports that the data has moved; the caller must then plan the read
+/// again.
 pub(crate) fn explain(
     shared: &Shared,
     topic: &Topic,
@@ -65,14 +64,14 @@ pub(crate) fn explain(
         return None;
     }
     let error = match what {
-        // After a failed sync the kernel may have dropped what is in memory and elsewhere.
+        // After a failed sync the kernel may have dropped these pages, but the writer has a copy.
         What::Damaged(..) if shared.is_unsafe(file) => MOVING.to_owned(),
         What::Io(error) => error.to_string(),
         What::Damaged(position, what) => {
             let what = format!("{what}, offset {offset}");
             let damage = Damage { topic: topic.id, file: path, position, what };
             state.damage.get_or_insert(damage.clone());
-            // Nobody who asks for the topic waits until it is said.
+            // Do not hold the topic lock while logging.
             drop(state);
             tracing::error!(%damage, "damage found in the log");
             return Some(ReadError::Damaged(damage));

@@ -1,6 +1,4 @@
-//! Files of the log that are kept open between reads.
-//!
-//! Law: a file is read under the name that it has now.
+//! An LRU cache of open log files for readers.
 
 use super::failure::MOVING;
 use crate::disk::{Disk, DiskFile};
@@ -12,39 +10,40 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Most files kept open between reads.
+/// Maximum number of files kept open between reads.
 const OPEN_MAX: usize = 16;
 
-/// A file, and how often journal files had been written again when it was opened.
+/// A cache entry: the journal's rewrite count when the file was opened, the file number and the
+/// handle.
 type Open = (u64, u64, Arc<dyn DiskFile>);
 
-/// Files kept open.
+/// An LRU cache of open log files.
 pub(crate) struct Files {
     shared: Arc<Shared>,
-    /// Where files are opened that are full.
+    /// The disk through which files that no longer change are opened; it may add read-ahead.
     full: Arc<dyn Disk>,
-    /// Files used last, the latest at the back.
+    /// The open files, most recently used last.
     open: Mutex<VecDeque<Open>>,
 }
 
 impl Files {
-    /// None of them open; those that are full will be on disk `full`.
+    /// Creates an empty cache. Files that no longer change are opened through `full`.
     pub(crate) fn new(shared: Arc<Shared>, full: Arc<dyn Disk>) -> Files {
         Files { shared, full, open: Mutex::default() }
     }
 
-    /// Closes file `number`.
+    /// Evicts file `number` from the cache.
     pub(crate) fn forget(&self, number: u64) {
         self.open.lock().retain(|(_, open, _)| *open != number);
     }
 
-    /// File `number`, open.
+    /// Returns a handle to file `number`, opening it if it is not cached.
     pub(crate) fn get(&self, number: u64) -> io::Result<Arc<dyn DiskFile>> {
         let rewrites = self.shared.rewrites.load(Acquire);
         let mut open = self.open.lock();
         let known = open.iter().position(|(then, open, _)| (*then, *open) == (rewrites, number));
         let known = known.and_then(|at| open.remove(at));
-        // Nobody else waits for the disk meanwhile.
+        // Do not hold the lock while opening a file.
         drop(open);
         let entry = match known {
             Some(entry) => entry,
@@ -63,7 +62,7 @@ impl Files {
         let Shared { disk, options, unnamed, full_below, .. } = &*self.shared;
         let was_unnamed = unnamed.load(Acquire) == number;
         if was_unnamed && let Ok(file) = disk.open(&journal_new_path(&options.dir)) {
-            // By now it may be the one after.
+            // Check the header: the temporary name may belong to the next file by now.
             let mut bytes = [0; FILE_HEADER_LEN];
             file.read_at(0, &mut bytes)?;
             if FileHeader::decode(&bytes).is_some_and(|header| header.sequence == number) {

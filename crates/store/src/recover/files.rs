@@ -1,7 +1,5 @@
-//! One journal file after the other, from its first frame to its end, torn or not.
-//!
-//! Law: what is torn is left out as a whole, from there on; a hole that is none is settled by what
-//! follows it.
+//! Replays one journal file from its first frame to its end. Everything after a torn write is
+//! discarded; other unreadable ranges are attributed by the frame that follows them.
 
 use super::{Place, Recovery};
 use crate::error::OpenError;
@@ -12,13 +10,13 @@ use crate::recover::torn::Behind;
 use crate::segment::scan::{Scan, Seen};
 
 impl Recovery<'_> {
-    /// Reads the file at `at`.
+    /// Replays the journal file at index `at` of `files`.
     pub(super) fn file(&mut self, files: &[Found], at: usize) -> Result<(), OpenError> {
         let Found { sequence, path, header, .. } = &files[at];
         let fail = |error| OpenError::io("read", path, &error);
         let file = self.disk.open(path).map_err(fail)?;
         let mut scan = Scan::new(file, *sequence).map_err(fail)?;
-        // Frames that a later file begins with, or before, are void here.
+        // Frames at or after the first log sequence number of a later file are invalid.
         let later = files[at + 1..].iter().filter_map(|file| file.header);
         let end_lsn = later.map(|header| header.start_lsn).min();
         let last = at + 1 == files.len();
@@ -59,7 +57,7 @@ impl Recovery<'_> {
                     let ends = scan.is_blank(position).map_err(fail)?;
                     match scan.next_frame(position).map_err(fail)? {
                         None if last && ends => break,
-                        // Whether any frame is missing is seen below.
+                        // The check after the loop detects missing frames.
                         None if !last => break,
                         _ if self.is_torn(files, at, place)? => {
                             return self.report(scan.len());
@@ -82,14 +80,15 @@ impl Recovery<'_> {
             self.hole.get_or_insert(Place { file: *sequence, position });
         }
         if last && header.is_none() && position == FILE_HEADER_LEN as u64 {
-            // A header was there and is gone, so this is no write that a crash cut short.
+            // A journal file is named only after its header is durable, so this is damage, not a
+            // torn write.
             self.suspect(Place { file: *sequence, position: 0 });
         }
         self.report(scan.len())
     }
 
-    /// Whether what cannot be read at `place` is the torn end of the journal. Then it ends there:
-    /// whatever follows was never promised to survive.
+    /// Returns whether the unreadable data at `place` is a torn write at the end of the journal. If
+    /// so, records it and makes sure that offsets acknowledged after it are not reused.
     fn is_torn(&mut self, files: &[Found], at: usize, place: Place) -> Result<bool, OpenError> {
         let Found { sequence, path, header, len } = &files[at];
         let Some(lsn) = self.expected.filter(|_| self.hole.is_none()) else { return Ok(false) };
@@ -105,7 +104,7 @@ impl Recovery<'_> {
         }
         let (path, position, frames) = (path.display(), place.position, behind.frames);
         let bytes = len - position;
-        tracing::warn!(%path, position, bytes, frames, "left out a torn end of the journal; it was never promised to survive");
+        tracing::warn!(%path, position, bytes, frames, "discarded a torn write at the end of the journal; it was never guaranteed durable");
         self.found.torn = Some((files[at].path.clone(), position, bytes));
         for (topic, end) in behind.promised {
             let state = self.found.topics.entry(topic).or_default();

@@ -1,6 +1,5 @@
-//! What frames, and the lack of them, do to topics.
-//!
-//! Law: a topic that may have lost messages is stopped; that others may have lost progress is told.
+//! Applies replayed frames, and gaps between them, to the topics. A topic that may have lost
+//! messages is stopped; possible loss of subscription progress is only reported.
 
 use super::{Place, Recovery};
 use crate::error::Damage;
@@ -12,26 +11,29 @@ use crate::recover::replay::{take_messages, take_progress, take_state};
 use danube_core::TopicId;
 
 impl Recovery<'_> {
-    /// Checks that a frame comes right after the one before, and settles whom a hole hit.
+    /// Checks that a frame directly follows the previous one, and attributes any missing frames to
+    /// topics.
     pub(super) fn follow(&mut self, place: Place, header: &FrameHeader) {
         self.inherit_until(header.lsn);
         let missing = match self.expected {
             Some(expected) => header.lsn.saturating_sub(expected),
-            // Nothing says how many.
+            // The number of missing frames is unknown, so assume several.
             None if self.hole.is_some() => 2,
             None => 0,
         };
         let hole = self.hole.take().unwrap_or(place);
         self.lack(missing, header.previous, header.previous_extras, hole);
         self.marked = header.kind == FrameKind::Mark;
-        // A mark takes no number, so that nothing is missing where one is lost.
+        // A marker consumes no log sequence number, so losing one leaves no gap.
         self.expected = Some(header.lsn.saturating_add(u64::from(!self.marked)));
         if !self.marked {
             (self.found.tip.topic, self.found.tip.extras) = (header.topic, header.extras);
         }
     }
 
-    /// What the journal has of an earlier stay of a topic, its end too, must not touch what was inherited after that.
+    /// Installs the checkpointed state of topics that adopted segments at or before `lsn`. The
+    /// delay keeps frames from a topic's earlier time on this broker, including its tombstone, from
+    /// affecting that state.
     pub(super) fn inherit_until(&mut self, lsn: u64) {
         while let Some(first) = self.inherited.first_entry().filter(|first| first.key().0 <= lsn) {
             let ((_, topic), state) = first.remove_entry();
@@ -39,8 +41,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Frames are missing at `hole`, the last of them of topic `previous`.
-    /// With `extras`, that one may have had progress of others.
+    /// Handles `missing` lost frames at `hole`, the last of which belonged to topic `previous`. If
+    /// that frame had `extras`, other topics may have lost progress too.
     pub(super) fn lack(&mut self, missing: u64, previous: u32, extras: bool, hole: Place) {
         self.lose_progress(hole, missing > 1 || (missing > 0 && extras));
         if missing > 0 && previous != NO_TOPIC {
@@ -51,7 +53,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// Frames of any topic may be missing at `hole`.
+    /// Marks every topic as suspect, because the frames lost at `hole` may belong to any of them.
     pub(super) fn suspect(&mut self, hole: Place) {
         let damage = self.damage(NO_TOPIC, hole, "frames are missing that may have been all of it");
         self.found.unknown.get_or_insert(damage);
@@ -69,7 +71,7 @@ impl Recovery<'_> {
     pub(super) fn stop(&mut self, topic: TopicId, place: Place, what: &str) {
         let damage = self.damage(topic.0, place, what);
         let state = self.found.topics.entry(topic).or_default();
-        // Told once the catalog has said which topics still exist.
+        // Logged later, once the catalog has reported which topics still exist.
         state.damage.get_or_insert(damage);
         state.recorded = true;
     }
@@ -93,7 +95,7 @@ impl Recovery<'_> {
         } else if header.kind == FrameKind::Messages {
             let next = state.committed_end;
             let taken = take_messages(state, place, header, payload);
-            // Only its first messages behind the hole say whether it lost any: a jump may hide them.
+            // The topic's first messages after the hole decide: any offset jump may hide lost ones.
             if let Some(hole) = self.suspects.remove(&topic)
                 && next != header.first
             {
@@ -117,7 +119,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// The messages of a frame of which only the header holds are lost.
+    /// Stops the topic of a frame whose payload is corrupt, and records its offsets as lost.
     pub(super) fn lose(&mut self, place: Place, header: &FrameHeader) {
         let topic = TopicId(header.topic);
         self.stop(topic, place, "a frame's payload does not match its checksum");
@@ -129,7 +131,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// A topic that is first seen behind a hole may have had its first messages there.
+    /// Marks a topic that first appears after an unattributed hole as suspect, because its first
+    /// messages may have been in it.
     fn meet(&mut self, topic: TopicId) {
         if let Some(hole) = self.wide
             && !self.found.topics.contains_key(&topic)
@@ -138,7 +141,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// Takes progress that belongs to messages of another topic.
+    /// Applies subscription progress that was committed with another topic's messages.
     fn also(&mut self, also: Also) {
         self.meet(also.topic);
         let state = self.found.topics.entry(also.topic).or_default();
@@ -147,21 +150,23 @@ impl Recovery<'_> {
         also.records.iter().for_each(|record| state.apply(record));
     }
 
-    /// Something at `place` had progress of topics that are not named there, if `had`.
+    /// If `had` is set, records that the damage at `place` may have lost subscription progress of
+    /// any topic.
     pub(super) fn lose_progress(&mut self, place: Place, had: bool) {
         if had {
-            let damage = self.damage(NO_TOPIC, place, "frames are missing, nobody knows whose");
+            let damage = self.damage(NO_TOPIC, place, "frames of unknown topics are missing");
             self.found.lost_progress.get_or_insert(damage);
         }
     }
 
-    /// A topic begins with what another one has by now.
+    /// Replays a branch frame: the topic starts with the messages that its source has at this
+    /// point.
     fn branch(&mut self, place: Place, header: &FrameHeader, payload: &[u8]) {
         let topic = TopicId(header.topic);
         let Some(Branch { source, end }) = Branch::decode(payload) else {
             return self.stop(topic, place, "what it was branched from is not known");
         };
-        // The source may be gone by now; then all that is shared is in a checkpoint.
+        // If the source has been deleted since, the checkpoint has all the shared data.
         let shared = self.found.topics.get(&source).map(|state| state.branch(source, end));
         let state = self.found.topics.entry(topic).or_default();
         state.epoch = state.epoch.max(header.epoch);

@@ -1,6 +1,4 @@
-//! Which files there are, before any frame is read.
-//!
-//! Law: nothing is removed here but a file that never had a name among the others.
+//! Lists the files of a log directory before replay. It deletes only incomplete temporary files.
 
 use crate::compact::checkpoint::{self, COPIES, Copies};
 use crate::disk::Disk;
@@ -14,32 +12,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A journal file before its frames are read.
+/// A journal file that is to be replayed.
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// Sequence in its name.
     pub sequence: u64,
-    /// Where it is.
     pub path: PathBuf,
-    /// Its header, if that holds.
+    /// The file's header, or `None` if it is corrupt.
     pub header: Option<FileHeader>,
-    /// Bytes of the file.
     pub len: u64,
 }
 
-/// What a data directory has.
+/// The files in a log directory, by role.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
-    /// Journal files that are not known to be sealed, in order.
+    /// The journal files to replay, in order.
     pub journal: Vec<Found>,
-    /// Numbers of the other files of the log.
+    /// Numbers of the other log files: sealed journal files and compacted files.
     pub others: BTreeSet<u64>,
-    /// Files that wait to be journal files again.
+    /// Spare files that can be reused as journal files.
     pub spares: Vec<PathBuf>,
 }
 
-/// Lists the files, and reads the headers of journal files from `from` on, which must have the
-/// format `expected`.
+/// Lists the log files in `dir` and reads the headers of journal files from sequence number `from`
+/// on. Fails if a header's format version is not `expected`.
 pub(crate) fn find(
     disk: &dyn Disk,
     dir: &Path,
@@ -50,7 +45,7 @@ pub(crate) fn find(
     let copies = (0..COPIES).map(|copy| checkpoint::new_path(dir, copy));
     let mut temporary: Vec<PathBuf> = copies.chain([journal_copy_path(dir)]).collect();
     temporary.retain(|path| paths.contains(path));
-    // Compacted files that were never whole.
+    // Compacted files whose writing was interrupted.
     let is_half = |path: &&PathBuf| {
         path.extension().is_some_and(|end| end == "new")
             && file_number(&path.with_extension("")).is_some()
@@ -90,13 +85,13 @@ pub(crate) fn find(
 }
 
 impl Listing {
-    /// Refuses where these files need a checkpoint that is not among `copies`.
+    /// Fails if the listed files depend on a checkpoint newer than any in `copies`.
     pub(crate) fn check(&self, dir: &Path, copies: &Copies) -> Result<(), OpenError> {
         let needed = self.journal.iter().filter_map(|file| file.header).map(|h| h.checkpoint);
         let needed = needed.max().unwrap_or(0);
         let whole = match &copies.newest {
             Some(newest) => newest.id >= needed,
-            // Everything is in the journal, from its first file on.
+            // Without a checkpoint, the journal must be complete from its first file.
             None => {
                 let first = self.journal.first();
                 needed == 0 && self.others.is_empty() && first.is_none_or(|it| it.sequence == 0)
@@ -111,16 +106,16 @@ impl Listing {
     }
 }
 
-/// The process died in making it; what it was to hold is still elsewhere.
+/// Deletes a temporary file left by a crash. Its data is still in other files.
 fn remove(disk: &dyn Disk, temporary: &Path) {
     if let Err(error) = disk.remove(temporary) {
-        tracing::warn!(path = %temporary.display(), %error, "cannot remove a file that was never whole");
+        tracing::warn!(path = %temporary.display(), %error, "failed to delete an incomplete temporary file");
     }
 }
 
-/// The file that was written to when the process died, and had no name because the one before it
-/// was not durable. It counts only if it follows on `last` and the machine has kept running: then
-/// the kernel has all of both.
+/// Returns the journal file that a crash left under its temporary name, if it can be replayed. That
+/// requires that it directly follows `last` and that the machine has not rebooted, so that no write
+/// to either file was lost.
 fn unnamed(
     disk: &dyn Disk,
     path: &Path,

@@ -1,23 +1,23 @@
-//! One process per data directory.
+//! The lock that limits a log directory to one process.
 //!
-//! The lock is the operating system's, on an open file, so it ends with the process however that
-//! ends; the file itself stays and means nothing.
+//! It is an operating system lock on an open file, so it is released however the process ends. The
+//! file's existence means nothing.
 
 use crate::disk::Disk;
 use crate::error::OpenError;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Name of the file that carries the lock.
+/// Name of the lock file in the log directory.
 pub(crate) const LOCK_FILE: &str = "LOCK";
 
-/// Held as long as this process may write in the directory.
+/// Guard for the exclusive lock on a log directory.
 pub(crate) struct DirLock(
-    #[expect(dead_code, reason = "its being held is the lock")] Box<dyn Send + Sync>,
+    #[expect(dead_code, reason = "the lock is held until this field is dropped")] Box<dyn Send + Sync>,
 );
 
 impl DirLock {
-    /// Takes the lock of `dir`, or says who is in the way.
+    /// Locks `dir`. Fails with [`OpenError::Locked`] if another process holds the lock.
     pub(crate) fn take(disk: &dyn Disk, dir: &Path) -> Result<DirLock, OpenError> {
         let path = dir.join(LOCK_FILE);
         match disk.lock(&path) {

@@ -1,6 +1,5 @@
-//! What one frame, read back, does to its topic.
-//!
-//! Law: a frame either changes the topic as it did when it was written, or says why it cannot.
+//! Applies one replayed frame to its topic's state, with the same effect as when it was written, or
+//! returns why it is malformed.
 
 use crate::format::directory;
 use crate::format::extent::Batch;
@@ -11,7 +10,8 @@ use crate::recover::Place;
 use crate::topic::TopicState;
 use danube_core::Offset;
 
-/// Takes the messages of a frame at `place`; returns the progress that belongs to them.
+/// Applies the message frame at `place` to the topic. Returns the subscription progress that was
+/// committed with it.
 pub(crate) fn take_messages(
     state: &mut TopicState,
     place: Place,
@@ -49,11 +49,11 @@ pub(crate) fn take_messages(
         state.leave_gap(next, first);
     }
     if first < state.committed_end {
-        // Only a sync that failed and a header that is gone make this: the later one counts.
+        // Happens only after a failed sync combined with a lost file header. The later frame wins.
         tracing::warn!(
             first,
             next = state.committed_end,
-            "offsets in the journal twice; the later count"
+            "duplicate offsets in the journal; using the later frame"
         );
         while state.index.back().is_some_and(|batch| batch.end() > first) {
             state.index.pop_back();
@@ -67,7 +67,7 @@ pub(crate) fn take_messages(
     Ok(extras.also)
 }
 
-/// Takes the progress records of a frame.
+/// Applies the records of a progress frame to the topic.
 pub(crate) fn take_progress(
     state: &mut TopicState,
     header: &FrameHeader,
@@ -79,7 +79,7 @@ pub(crate) fn take_progress(
     Ok(())
 }
 
-/// Takes what the topic had in another log beside its messages.
+/// Applies a state frame, which holds topic metadata imported from another broker's log.
 pub(crate) fn take_state(state: &mut TopicState, payload: &[u8]) -> Result<(), String> {
     let directory = directory::decode(payload, 1).and_then(|mut one| one.pop_first());
     let (_, point) =

@@ -1,10 +1,8 @@
-//! Making durable what a crashed process left in the newest journal file.
+//! Makes the newest journal files durable after a crash.
 //!
-//! Its last sync may have failed, after which the kernel takes pages for written that are not, and
-//! a sync that succeeds now says nothing of them. So what counts is copied into a new file, with a
-//! mark at its end, that takes the old one's name once it is durable.
-//!
-//! Law: the old file keeps its name until the copy is durable.
+//! The crashed process's last fsync may have failed, after which the kernel treats unwritten pages
+//! as clean and a new fsync proves nothing. So the valid data is copied to a new file that ends in
+//! a marker frame, and the copy replaces the original only once it is durable.
 
 use crate::disk::is_full;
 use crate::disk::{Disk, read_available};
@@ -18,34 +16,34 @@ use std::path::Path;
 /// Bytes copied at once.
 const CHUNK: u64 = 1 << 20;
 
-/// A journal file of which the kernel may have more than the disk has.
+/// A journal file whose latest data may exist only in the page cache.
 #[derive(Debug)]
 pub(crate) struct Unsecured {
-    /// The newest one, or the one before it if that has no name.
+    /// The newest journal file, or its predecessor if the newest is still under its temporary name.
     pub file: Found,
-    /// Byte where what counts of it ends.
+    /// Byte offset at which the file's valid data ends.
     pub end: u64,
-    /// Whether it has to stay as it is: it is damaged, or all that counts of it is known to be durable.
-    /// Then it is only synced, so that what was cut off behind its end cannot come back.
+    /// Whether to sync the file in place instead of copying it, because it is damaged or was closed
+    /// cleanly. The sync makes an earlier truncation durable.
     pub stays: bool,
-    /// The mark to be put there, if it is the newest.
+    /// The marker frame to append; set only for the newest file.
     pub mark: Option<FrameHeader>,
 }
 
 impl Unsecured {
-    /// Puts a durable copy of what counts in the place of it. Where there is no room for one the
-    /// file itself is synced: that says nothing where an earlier sync of it has failed, but a full
-    /// disk must not keep a broker from starting.
+    /// Replaces the file with a durable copy of its valid data. On a full disk, syncs it in place
+    /// instead: that proves nothing after an earlier failed sync, but a full disk must not prevent
+    /// startup.
     ///
     /// # Errors
-    /// [`OpenError`]: the disk refused.
+    /// Returns [`OpenError`] if a disk operation fails.
     pub(crate) fn secure(self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
         let path = &self.file.path;
         if !self.stays {
             match self.replace(disk, dir) {
                 Err(error) if is_full(&error) => {
                     let path = path.display();
-                    tracing::warn!(%path, %error, "no room to copy the newest journal file; syncing it as it is");
+                    tracing::warn!(%path, %error, "not enough disk space to copy the newest journal file; syncing it in place");
                 }
                 replaced => return replaced.map_err(|error| OpenError::io("copy", path, &error)),
             }
@@ -55,7 +53,7 @@ impl Unsecured {
         named.map_err(|error| OpenError::io("sync", path, &error))
     }
 
-    /// Sees to it that the file itself has its name.
+    /// Renames the file to its final name if it is still under the temporary one.
     fn name(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let path = file_path(dir, self.file.sequence);
         if path == self.file.path {
@@ -71,7 +69,7 @@ impl Unsecured {
         let _ = disk.remove(&temporary);
         let mut copied = copy(disk, &temporary, &self.file, self.end, mark);
         if copied.as_ref().is_err_and(is_full) {
-            // What was reserved and not used is given back, for the copy or for what comes.
+            // Free the file's unused preallocated space and try again.
             let _ = disk.remove(&temporary);
             disk.open(&self.file.path)?.set_len(self.end)?;
             copied = copy(disk, &temporary, &self.file, self.end, mark);
@@ -104,7 +102,7 @@ fn copy(
     if let Err(error) = to.preallocate(len + mark.len() as u64)
         && is_full(&error)
     {
-        // Rather than fill the disk to its last byte and then fail.
+        // Fail early instead of filling the disk first.
         return Err(error);
     }
     let mut at = 0;

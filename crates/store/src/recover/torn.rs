@@ -1,13 +1,10 @@
-//! Whether what cannot be read was ever promised to survive.
+//! Tells a torn write at the end of the journal from damage to durable data.
 //!
-//! A file gets its name only once all that counts in the earlier ones is durable, so only the last
-//! one can be torn. While the machine keeps running, the kernel keeps every write that succeeded:
-//! then only its very end can be, by the death of the process. After a power loss any page that
-//! was not synced may be missing while later ones are there. Each frame says what was known to be
-//! durable when it was written, so a hole below that is damage, and a hole above it is the end of
-//! what survived.
-//!
-//! Law: what some whole frame says was durable is never taken for torn.
+//! Only the last file can be torn, because a file is named only after the earlier ones are durable.
+//! Without a reboot the kernel keeps every completed write, so only the very end can be torn. After
+//! a power loss any unsynced page may be missing while later ones survive. Each frame records what
+//! was durable when it was written: a hole below that point is damage, and a hole above it is the
+//! end of the journal.
 
 use crate::format::frame::FrameKind;
 use crate::segment::scan::Scan;
@@ -15,20 +12,21 @@ use danube_core::TopicId;
 use std::collections::BTreeMap;
 use std::io;
 
-/// What stands behind something that cannot be read.
+/// Summary of the valid frames that follow an unreadable range of the journal.
 #[derive(Debug, Default)]
 pub(crate) struct Behind {
-    /// The highest log sequence number below which everything was durable, as whole frames say.
+    /// The highest log sequence number below which, according to these frames, everything was
+    /// durable.
     pub durable_lsn: u64,
-    /// Whole frames that hold something: the mark of a clean close does not.
+    /// Number of frames, not counting the marker of a clean close.
     pub frames: u64,
-    /// One past the highest offset of each topic that may have been promised by one of them. What
-    /// waits for its sync is not: had that come, nothing before it were missing.
+    /// Per topic, one past the highest offset that these frames may have acknowledged. Frames that
+    /// waited for an fsync are excluded: had it completed, there would be no hole before them.
     pub promised: BTreeMap<TopicId, u64>,
 }
 
 impl Behind {
-    /// Looks at the frames that `scan` accepts from byte `position` on.
+    /// Scans the frames that `scan` accepts from byte offset `position` on.
     pub(crate) fn look(scan: &mut Scan, mut position: u64) -> io::Result<Behind> {
         let mut behind = Behind::default();
         while let Some(next) = scan.next_frame(position)? {
@@ -44,8 +42,8 @@ impl Behind {
         Ok(behind)
     }
 
-    /// Whether a hole where frame `lsn` was to be is the end of what survived; `powered` if the
-    /// machine has kept running since it was written.
+    /// Returns whether a hole at frame `lsn` is a torn write rather than damage. `same_boot` says
+    /// that the machine has not rebooted since the file was written.
     pub(crate) fn is_torn(&self, lsn: u64, powered: bool) -> bool {
         self.frames == 0 || (!powered && self.durable_lsn <= lsn)
     }
@@ -58,7 +56,7 @@ mod tests {
     #[test]
     fn only_what_nobody_says_was_durable_is_torn() {
         let behind = |frames, durable_lsn| Behind { frames, durable_lsn, ..Behind::default() };
-        // What is behind, and whether it is torn: with the power on, and after a loss of it.
+        // Columns: frames after the hole, torn without a reboot, torn after a reboot.
         let table = [
             (behind(0, 0), true, true),
             (behind(0, 6), true, true),

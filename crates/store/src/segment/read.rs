@@ -1,11 +1,9 @@
-//! Reading an extent: its messages in order, and what of it does not hold.
+//! Reads the messages of one extent in order and reports its corrupt ranges.
 //!
-//! The frames of a journal file follow one another, whosever they are, so an extent is read by passing
-//! over those of others. Where a header does not hold, the next frame that does says whether anything
-//! of this topic stood there: by the number that is missing, or by its own offsets.
-//!
-//! Law: what is handed on is whole, in order, and of this extent; what is lost is named once; what the
-//! disk refuses to read is an error and never a loss. No bytes make it panic or stand still.
+//! A journal file interleaves all topics, so frames of other topics are skipped. After a corrupt
+//! header, the next valid frame's log sequence number and offsets show whether this topic lost
+//! anything. I/O errors are returned as errors, never reported as data loss, and no input causes a
+//! panic or an endless loop.
 
 use super::window::Window;
 use crate::disk::{DiskFile, read_new_available};
@@ -19,36 +17,35 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes read at once where a read begins.
+/// Bytes to read at once at the start of a read or after a seek.
 const AHEAD_FIRST: u64 = 128 << 10;
-/// Bytes read at once where reads go on in order.
+/// Bytes to read at once during sequential reads.
 const AHEAD_NEXT: u64 = 1 << 20;
 
-/// Something that does not hold.
+/// A corrupt range in a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Flaw {
-    /// Byte of the file.
+    /// Byte offset in the file.
     pub position: u64,
-    /// What is wrong there.
+    /// Description of the corruption.
     pub what: &'static str,
-    /// Offsets lost by it. None if it only leads to messages, which are there.
+    /// The message offsets that are lost. Empty if only metadata, such as an index, is corrupt.
     pub lost: Range<u64>,
 }
 
-/// Messages of one frame.
+/// The messages of one frame, as read from disk.
 pub(crate) struct Messages {
-    /// Byte of the file where the frame begins.
+    /// Byte offset of the frame in the file.
     pub position: u64,
-    /// Offset of the first one.
+    /// Offset of the first message.
     pub first: u64,
-    /// When they were framed.
+    /// Time at which the messages were written, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// The messages.
     pub batch: RecordBatch,
 }
 
 impl Messages {
-    /// Where they are, in file `file`.
+    /// Returns the location of these messages, given their file number.
     pub(crate) fn place(&self, file: u64) -> Batch {
         let Messages { position, first, time, batch } = self;
         // A frame's limit keeps count and length far below 2^32.
@@ -57,30 +54,30 @@ impl Messages {
     }
 }
 
-/// What an extent has next.
+/// One item produced by reading an extent.
 pub(crate) enum Piece {
-    /// Messages.
     Messages(Messages),
-    /// Nothing that can be read.
+    /// A range of messages that is unreadable.
     Lost(Flaw),
 }
 
-/// An extent with its open file.
+/// A reader for one extent, holding its open file, index and read buffer.
 pub(crate) struct OpenExtent {
     pub whose: Whose,
     pub extent: Extent,
     index: Vec<IndexEntry>,
-    /// Whether there is no index, so that the only entry may be of any length.
+    /// Whether the index is missing, so that one entry of any length spans the extent.
     is_bare: bool,
     file: Arc<dyn DiskFile>,
     window: Window,
-    /// Where the last read ended: all messages below this offset are before this byte.
+    /// Where the last read ended, as (message offset, byte offset). Lets a sequential read resume
+    /// without rescanning.
     left_off: (u64, u64),
 }
 
 impl OpenExtent {
-    /// Opens `extent` in `file`, with its index if that is known. Else it is read; the flaw
-    /// is that it does not hold.
+    /// Opens `extent` in `file`. Reads the index from the file unless `index` is given. If the
+    /// stored index is corrupt, falls back to scanning and also returns the corruption.
     pub(crate) fn open(
         file: Arc<dyn DiskFile>,
         whose: Whose,
@@ -94,7 +91,7 @@ impl OpenExtent {
             None if extent.index == 0 => whole,
             None => read_index(&*file, &extent)?.unwrap_or_else(|| {
                 let lost = extent.base..extent.base;
-                flaw = Some(Flaw { position: extent.index, what: "an index does not hold", lost });
+                flaw = Some(Flaw { position: extent.index, what: "the segment index is damaged", lost });
                 is_bare = true;
                 whole
             }),
@@ -103,13 +100,13 @@ impl OpenExtent {
         Ok((OpenExtent { whose, extent, index, is_bare, file, window, left_off }, flaw))
     }
 
-    /// Goes on with `extent` of the same topic and file, which may begin or end elsewhere.
+    /// Switches the reader to another extent of the same topic and file, keeping its read buffer.
     pub(crate) fn change(&mut self, extent: Extent, index: Vec<IndexEntry>) {
         (self.extent, self.index, self.is_bare) = (extent, index, false);
     }
 
-    /// Hands what there is from offset `from` on to `take`, until it wants no more. What it did not
-    /// want comes again.
+    /// Passes the extent's contents from offset `from` on to `take`, until that returns `false`. A
+    /// later read can fetch the refused item again.
     pub(crate) fn read(
         &mut self,
         from: u64,
@@ -121,14 +118,14 @@ impl OpenExtent {
         for at in first..self.index.len() {
             let entry = self.index[at];
             if entry.first >= self.extent.end {
-                // It is shared, and ends here.
+                // A branch shares this extent only up to here.
                 break;
             }
             let mut position = entry.from;
             if at == first && self.left_off.0 <= from && entry.to >= self.left_off.1 {
                 position = position.max(self.left_off.1);
             }
-            // Number of the frame that is to come next.
+            // Expected log sequence number of the next frame.
             let mut lsn = None;
             while position < entry.to {
                 let Some(header) = self.header(position, at)? else {
@@ -180,9 +177,9 @@ impl OpenExtent {
         Ok(())
     }
 
-    /// The first offset with a time of `time` or later, if there is one.
+    /// Returns the first offset in the extent whose timestamp is `time` or later.
     pub(crate) fn offset_at(&mut self, time: u64) -> io::Result<Option<u64>> {
-        // The entry before the first one that is late enough may have such a frame behind it.
+        // Start one entry early: a later frame within it may already match.
         let at = self.index.partition_point(|entry| entry.time < time).saturating_sub(1);
         let (from, mut found) = (self.index[at].first.max(self.extent.base), None);
         self.read(from, &mut |piece| {
@@ -194,7 +191,8 @@ impl OpenExtent {
         Ok(found)
     }
 
-    /// All that does not hold, and what of the extent does: one for each stretch without a loss.
+    /// Reads the whole extent. Returns its corrupt ranges, and one extent for each intact run of
+    /// messages.
     pub(crate) fn salvage(&mut self) -> io::Result<(Vec<Flaw>, Vec<Extent>)> {
         let (mut flaws, mut parts) = (Vec::<Flaw>::new(), Vec::<Part>::new());
         let (file, mut records, mut goes_on) = (self.extent.file, 0, false);
@@ -220,13 +218,13 @@ impl OpenExtent {
             true
         })?;
         if records == self.extent.records {
-            // All of them are there: offsets that are not had no message.
+            // The record count matches, so the skipped offsets had no messages.
             flaws.iter_mut().for_each(|flaw| flaw.lost.end = flaw.lost.start);
         }
         Ok((flaws, parts.iter().map(Part::bare).collect()))
     }
 
-    /// The messages below `end` of the frame at `position`, if they hold.
+    /// Reads and verifies the frame at `position`, and returns its messages below offset `end`.
     fn piece(
         &mut self,
         position: u64,
@@ -255,7 +253,8 @@ impl OpenExtent {
         Ok(Piece::Lost(Flaw { position, what, lost: first..end }))
     }
 
-    /// The whole header at `position`, which is within entry `at`.
+    /// Returns the frame header at `position` if it is valid and the frame ends within index entry
+    /// `at`.
     fn header(&mut self, position: u64, at: usize) -> io::Result<Option<FrameHeader>> {
         let until = self.until(position, at);
         let bytes = self.window.get(&*self.file, position, FRAME_HEADER_LEN, until)?;
@@ -266,7 +265,7 @@ impl OpenExtent {
         Ok(header.filter(|header| position.saturating_add(header.frame_len()) <= to))
     }
 
-    /// Searches from `position` on for the next whole header in entry `at`.
+    /// Searches index entry `at` from `position` on for the next valid frame header.
     fn search(&mut self, mut position: u64, at: usize) -> io::Result<Option<(u64, FrameHeader)>> {
         let to = self.index[at].to;
         while position + FRAME_HEADER_LEN as u64 <= to {
@@ -291,8 +290,8 @@ impl OpenExtent {
         Ok(None)
     }
 
-    /// Up to where to read from `position` in entry `at` on: to its end, which is that of a large frame
-    /// or near, and on to the end of others that are near.
+    /// Returns the byte offset up to which to read from `position`: the end of index entry `at`,
+    /// extended over nearby entries up to the read size limit.
     fn until(&self, position: u64, at: usize) -> u64 {
         let goes_on = self.left_off.1 == position;
         let most = position.saturating_add(if goes_on { AHEAD_NEXT } else { AHEAD_FIRST });
@@ -311,10 +310,11 @@ impl OpenExtent {
     }
 }
 
-/// The index of `extent`, as far as it is about that; `None` if it does not hold.
+/// Reads the index of `extent` and clips it to the extent's byte range. Returns `None` if it is
+/// corrupt.
 fn read_index(file: &dyn DiskFile, extent: &Extent) -> io::Result<Option<Vec<IndexEntry>>> {
     let len = extent.index_len();
-    // Before there is memory for it.
+    // Check the bounds before allocating.
     if extent.index.checked_add(len).is_none_or(|end| file.len().is_ok_and(|len| end > len)) {
         return Ok(None);
     }

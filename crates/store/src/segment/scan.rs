@@ -1,58 +1,56 @@
-//! Reading one journal file forward, whatever its bytes are.
-//!
-//! Law: no bytes make it panic, take more memory than one frame, or stand still.
+//! Scans the frames of a log file sequentially. No input causes a panic, an endless loop or an
+//! allocation larger than one frame.
 
 use crate::disk::{DiskFile, read_available};
 use crate::format::frame::{FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader};
 use std::io;
 use std::sync::Arc;
 
-/// Bytes read at once: at first, which may be for one small frame, and at most.
+/// Initial read size in bytes. It grows with each read, up to `WINDOW`.
 const WINDOW_FIRST: usize = 4 << 10;
 const WINDOW: usize = 256 << 10;
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// A file being read.
+/// A buffered, forward scanner over the frames of one log file.
 pub(crate) struct Scan {
     file: Arc<dyn DiskFile>,
     sequence: u64,
     len: u64,
-    /// Frames with other log sequence numbers are not this file's, or void.
+    /// The accepted log sequence numbers. Frames outside this range are stale or invalid.
     lsn: std::ops::Range<u64>,
     window: Vec<u8>,
     window_at: u64,
 }
 
-/// What stands at a position.
+/// The result of reading one position of a log file.
 pub(crate) enum Seen<'a> {
-    /// A whole frame.
+    /// A valid frame with its payload.
     Frame(FrameHeader, &'a [u8]),
-    /// A whole header whose payload does not hold.
+    /// A valid header whose payload fails its checksum.
     BadPayload(FrameHeader),
-    /// Anything else.
+    /// No valid frame header.
     Unreadable,
-    /// The file's end.
     End,
 }
 
 impl Scan {
-    /// Reads `file`, journal file `sequence`.
+    /// Creates a scanner for `file`, whose checksums are seeded with the file number `sequence`.
     pub(crate) fn new(file: Arc<dyn DiskFile>, sequence: u64) -> io::Result<Scan> {
         let len = file.len()?;
         Ok(Scan { file, sequence, len, lsn: 0..u64::MAX, window: Vec::new(), window_at: 0 })
     }
 
-    /// Bytes of the file.
+    /// Returns the file size in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
-    /// Takes only frames with these log sequence numbers from now on.
+    /// Restricts the scan to frames with log sequence numbers in `lsn`.
     pub(crate) fn accept(&mut self, lsn: std::ops::Range<u64>) {
         self.lsn = lsn;
     }
 
-    /// Up to `want` bytes from `at`; fewer only at the end of the file.
+    /// Returns `want` bytes at offset `at`; fewer only at the end of the file.
     pub(crate) fn bytes(&mut self, at: u64, want: usize) -> io::Result<&[u8]> {
         let held = at.checked_sub(self.window_at).map(|skip| skip as usize);
         let enough = held.is_some_and(|skip| skip + want <= self.window.len());
@@ -70,7 +68,8 @@ impl Scan {
         Ok(&self.window[skip..end])
     }
 
-    /// The whole header at `at`, if there is one of the accepted frames.
+    /// Returns the frame header at offset `at` if it is valid and its log sequence number is
+    /// accepted.
     pub(crate) fn header(&mut self, at: u64) -> io::Result<Option<FrameHeader>> {
         let (sequence, lsn) = (self.sequence, self.lsn.clone());
         let bytes = self.bytes(at, FRAME_HEADER_LEN)?;
@@ -78,13 +77,13 @@ impl Scan {
         Ok(header.filter(|header| lsn.contains(&header.lsn)))
     }
 
-    /// Whether nothing but zeros stands where a header would be: so a group ends that nothing comes
-    /// behind, in a new file and in one that is used again.
+    /// Returns whether the header-sized range at `at` is all zeros, which marks the end of data in
+    /// both new and recycled files.
     pub(crate) fn is_blank(&mut self, at: u64) -> io::Result<bool> {
         Ok(self.bytes(at, FRAME_HEADER_LEN)?.iter().all(|byte| *byte == 0))
     }
 
-    /// Looks at `at`.
+    /// Reads and verifies the frame at offset `at`.
     pub(crate) fn see(&mut self, at: u64) -> io::Result<Seen<'_>> {
         if at >= self.len {
             return Ok(Seen::End);
@@ -98,7 +97,7 @@ impl Scan {
         }
     }
 
-    /// Searches from `at` on for the next whole header.
+    /// Returns the position of the next valid frame header at or after offset `at`.
     pub(crate) fn next_frame(&mut self, mut at: u64) -> io::Result<Option<u64>> {
         while at < self.len {
             let bytes = self.ahead(at)?;
@@ -126,7 +125,8 @@ impl Scan {
         Ok(None)
     }
 
-    /// All bytes from `at` on that are in memory; reads only when a header would not fit in them.
+    /// Returns all buffered bytes from offset `at` on, reading more only if they are shorter than a
+    /// header.
     fn ahead(&mut self, at: u64) -> io::Result<&[u8]> {
         self.bytes(at, FRAME_HEADER_LEN)?;
         Ok(&self.window[(at - self.window_at) as usize..])

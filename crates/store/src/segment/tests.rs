@@ -1,4 +1,4 @@
-//! Sealed files: their bytes, and what is read of them whatever those are.
+//! Tests of sealed segments: golden bytes, reads and corruption handling.
 
 use super::*;
 use crate::disk::{Disk, OsDisk};
@@ -15,20 +15,20 @@ use std::path::Path;
 
 const FILE: u64 = compacted_number(1, 9);
 
-/// Messages `offsets` of topic `id`, one of `len` bytes for each.
+/// Writes an extent of topic `id` with one message of `len` bytes for each of `offsets`.
 fn write(writer: &mut FileWriter, id: u32, offsets: &[u64], len: usize) {
     writer.begin_extent(TopicId(id).into(), 1);
     for offset in offsets {
         let mut batch = RecordBatchBuilder::with_capacity(1, len);
         batch.push(|out| out.put_bytes(*offset as u8, len));
         let batch = batch.build().expect("has a record");
-        // Two messages have one time.
+        // Pairs of messages share a timestamp.
         writer.push(*offset, offset / 2, &batch, 0..1).expect("writes");
     }
     assert!(writer.end_extent().is_some());
 }
 
-/// A compacted file of topics 5 and 6.
+/// Writes a compacted file with topics 5 and 6 and returns its extents.
 fn file(dir: &Path, offsets: &[u64], len: usize) -> Vec<Extent> {
     let bytes = (offsets.len() * (len + 100)) as u64;
     let mut writer = FileWriter::begin(&OsDisk, dir, FILE, Incarnation(3), bytes).expect("begins");
@@ -44,7 +44,7 @@ fn open(dir: &Path, topic: u32, extent: Extent) -> (OpenExtent, Option<Flaw>) {
     OpenExtent::open(file, TopicId(topic).into(), extent, None).expect("opens")
 }
 
-/// Offsets that can be read from `from` on, and the flaws on the way.
+/// Returns the readable offsets from `from` on, and the corrupt ranges found.
 fn read(open: &mut OpenExtent, from: u64, len: usize) -> (Vec<u64>, Vec<Flaw>) {
     let (mut offsets, mut flaws) = (Vec::new(), Vec::new());
     open.read(from, &mut |piece| {
@@ -111,7 +111,7 @@ fn an_index_that_does_not_hold_costs_time_and_nothing_else() {
     bytes[extents[0].index as usize + 9] ^= 1;
     std::fs::write(&path, bytes).expect("writes");
     let (mut extent, flaw) = open(dir.path(), 5, extents[0]);
-    let flaw = flaw.expect("is told");
+    let flaw = flaw.expect("the corrupt index is reported");
     assert_eq!((flaw.position, flaw.lost), (extents[0].index, 0..0));
     assert_eq!(read(&mut extent, 17, 30_000), ((17..40).collect(), vec![]));
 }
@@ -147,7 +147,7 @@ proptest! {
         }
         let is_whole = bytes[64..extent.to as usize] == original[64..extent.to as usize];
         prop_assert_eq!(flaws.is_empty(), is_whole);
-        // Each stretch reads by itself, and has nothing that does not hold.
+        // Each salvaged extent is readable on its own, without corruption.
         for stretch in left {
             let (offsets, flaws) = read(&mut open(dir.path(), 5, stretch).0, 0, 9_000);
             prop_assert!(flaws.is_empty(), "{flaws:?}");

@@ -1,12 +1,11 @@
-//! Bytes of one file that were read together.
-//!
-//! Law: memory is used again where nobody holds on to it, and nothing is copied on its way out.
+//! A read buffer over one file. It hands out slices without copying and reuses its allocation once
+//! they are dropped.
 
 use crate::disk::{DiskFile, read_available, read_new_available};
 use bytes::Bytes;
 use std::io;
 
-/// The bytes, and where they are from.
+/// A buffered byte range of a file.
 #[derive(Default)]
 pub(super) struct Window {
     at: u64,
@@ -14,8 +13,8 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// `want` bytes of `file` from `at` on, fewer only at its end. Where they have to be read, those up
-    /// to `until` come along.
+    /// Returns `want` bytes of `file` at offset `at`; fewer only at the end of the file. On a
+    /// buffer miss, reads ahead up to offset `until`.
     pub fn get(
         &mut self,
         file: &dyn DiskFile,
@@ -35,7 +34,7 @@ impl Window {
         Ok(self.bytes.slice(skip..end))
     }
 
-    /// What is held from `at` on.
+    /// Returns the buffered bytes from offset `at` on, without reading.
     pub fn held(&self, at: u64) -> &[u8] {
         self.skip(at, 0).map_or(&[], |skip| &self.bytes[skip..])
     }

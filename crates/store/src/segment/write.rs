@@ -1,9 +1,7 @@
-//! Writing a compacted file, front to back: one topic after the other, its messages in order.
+//! Writes a compacted file sequentially, one topic after another. Consecutive messages with the
+//! same timestamp are merged into one frame to save space.
 //!
-//! Messages that follow one another and have one time share a frame, so that what was appended one by
-//! one takes less.
-//!
-//! Law: the file has its name only once all of it is durable.
+//! Invariant: the file gets its final name only after it is complete and durable.
 
 use super::lay_out;
 use crate::disk::aligned::AlignedBuffer;
@@ -21,55 +19,54 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Most payload bytes of a frame with more than one message.
+/// Target payload size in bytes of a compacted frame. A single larger message gets its own frame.
 const FRAME_BYTES: usize = 64 << 10;
-/// Size from which on room is reserved before anything is written, and writes go past the operating
-/// system's cache, in bytes: what is old is not to take the place of what is new there.
+/// File size in bytes from which a compacted file is preallocated and written with direct I/O, so
+/// that old data does not evict recent data from the page cache.
 const LARGE_MIN: u64 = 64 << 10;
-/// Bytes written before they are made durable.
+/// Interval in bytes between fsyncs of a compacted file while it is written.
 const SYNC_BYTES: u64 = 4 << 20;
-/// Most bytes gathered before they are written: few, so that the journal's syncs never wait long
-/// behind them.
+/// Maximum bytes buffered per write. Small, so that journal fsyncs do not queue long behind it.
 const WRITE_BYTES: usize = 128 << 10;
 
-/// A compacted file being written, under a name of its own until it is whole.
+/// Writes a compacted file, which keeps a temporary name until it is complete.
 pub(crate) struct FileWriter {
     number: u64,
     temporary: PathBuf,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    /// Bytes of the file that are written.
+    /// Bytes written to the file so far.
     written: u64,
-    /// Bytes of those that are durable.
+    /// Bytes of the file that have been synced.
     synced: u64,
-    /// Bytes gathered before they are written.
+    /// Number of buffered bytes at which the buffer is flushed.
     write_from: usize,
     buffer: AlignedBuffer,
-    /// Whether writes have to be of whole units.
+    /// Whether the file is written with direct I/O, in whole blocks.
     direct: bool,
-    /// Whose messages come now, and its epoch.
+    /// The topic of the current extent, and its epoch.
     topic: (Whose, u32),
     frame: Option<OpenFrame>,
-    /// Frames so far.
+    /// Number of frames written so far.
     frames: u64,
-    /// Topic of the last one.
+    /// Topic of the last frame.
     previous: u32,
-    /// What the topic has so far.
+    /// The current extent, once it has a frame.
     part: Option<Part>,
     parts: Vec<(TopicId, Part)>,
 }
 
-/// The frame that messages are added to.
+/// The frame to which messages are currently being added.
 struct OpenFrame {
-    /// Where its header is in the buffer, and in the file.
+    /// Position of the frame's header in the buffer and in the file.
     place: (usize, u64),
-    /// What that is to say.
+    /// The header so far; it is encoded when the frame is closed.
     header: FrameHeader,
 }
 
 impl FileWriter {
-    /// Begins file `number` in data directory `dir`, in place of one that was left half written. It will
-    /// have about `bytes`: where there is not that much room, it is not begun.
+    /// Creates compacted file `number` in `dir` under a temporary name, replacing any leftover.
+    /// `bytes` is the estimated size; creation fails if that much space cannot be preallocated.
     pub(crate) fn begin(
         disk: &dyn Disk,
         dir: &Path,
@@ -122,24 +119,24 @@ impl FileWriter {
         })
     }
 
-    /// Bytes so far.
+    /// Returns the file's size so far, including buffered bytes.
     pub(crate) fn len(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
-    /// From now on, writes what is gathered where that is `bytes` or more.
+    /// Sets the number of buffered bytes at which the buffer is flushed.
     pub(crate) fn write_from(&mut self, bytes: u64) {
         self.write_from = usize::try_from(bytes).map_or(WRITE_BYTES, |it| it.min(WRITE_BYTES));
     }
 
-    /// What comes now is an extent of that topic.
+    /// Starts a new extent for the given topic.
     pub(crate) fn begin_extent(&mut self, whose: Whose, epoch: u32) {
         self.topic = (whose, epoch);
         self.part = None;
     }
 
-    /// Ends the extent. Returns its place among those that [`finish`](Self::finish) gives, if there was
-    /// a message.
+    /// Ends the current extent. Returns its index in the result of [`finish`](Self::finish), or
+    /// `None` if it has no messages.
     pub(crate) fn end_extent(&mut self) -> Option<usize> {
         self.close_frame();
         let part = self.part.take()?;
@@ -147,14 +144,14 @@ impl FileWriter {
         Some(self.parts.len() - 1)
     }
 
-    /// Forgets the extent; what is written of it is in nobody's way.
+    /// Discards the current extent. Its frames stay in the file but are never referenced.
     pub(crate) fn abandon_extent(&mut self) {
         self.close_frame();
         self.part = None;
     }
 
-    /// Adds messages that follow one another: those of `range` of `batch`, the first of which has
-    /// offset `first`. Offsets rise; times do not fall.
+    /// Appends the records in `range` of `batch` at consecutive offsets starting at `first`. Within
+    /// an extent, offsets must increase and times must not decrease.
     pub(crate) fn push(
         &mut self,
         mut first: u64,
@@ -243,28 +240,28 @@ impl FileWriter {
             self.buffer.clear();
         }
         if self.written - self.synced >= SYNC_BYTES {
-            // A little at a time, for the same reason.
+            // Sync in small steps, so that journal fsyncs do not queue behind a large one.
             self.file.sync_data()?;
             self.synced = self.written;
         }
         Ok(())
     }
 
-    /// Topics that have an extent in it.
+    /// Iterates over the topics that have an extent in the file.
     pub(crate) fn topics(&self) -> impl Iterator<Item = TopicId> {
         self.parts.iter().map(|(topic, _)| *topic)
     }
 
-    /// Removes what there is of it.
+    /// Deletes the incomplete file.
     pub(crate) fn discard(self, disk: &dyn Disk) {
         let temporary = &self.temporary;
         if let Err(error) = disk.remove(temporary) {
-            tracing::warn!(path = %temporary.display(), %error, "cannot remove half a compacted file");
+            tracing::warn!(path = %temporary.display(), %error, "failed to delete an incomplete compacted file");
         }
     }
 
-    /// Writes what stands behind the frames, makes all of it durable and gives the file its name. The
-    /// name is durable after a sync of the directory. On an error nothing is left of it.
+    /// Writes the indexes, topic directory and footer, syncs the file and renames it. The caller
+    /// must sync the directory. On an error the file is deleted.
     pub(crate) fn finish(
         mut self,
         disk: &dyn Disk,
@@ -288,7 +285,7 @@ impl FileWriter {
         }
         self.flush()?;
         if self.file.len()? != len {
-            // More was reserved than it took, or a whole unit was written at its end.
+            // Remove unused preallocated space and the padding of the last block.
             self.file.set_len(len)?;
         }
         self.file.sync_data()

@@ -1,6 +1,5 @@
-//! Whether the disk takes what the journal writes: what it refused, and since when.
-//!
-//! Law: a failure stands until something was written and synced after it.
+//! Tracks whether journal writes are failing. A failure is cleared only by a later successful write
+//! and sync.
 
 use crate::error::AppendError;
 use crate::shared::Shared;
@@ -8,27 +7,27 @@ use danube_core::WallMs;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 
-/// Nothing can be written: no message, and no ack.
+/// Describes a disk on which neither messages nor acks can be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failing {
-    /// The first failure since something succeeded.
+    /// Time of the first failure since the last success.
     pub since: WallMs,
-    /// The latest one: what failed, on which file, and why.
+    /// The most recent error: operation, file and cause.
     pub why: String,
 }
 
-/// What the writer has noted.
+/// The health of the log's disk, as observed by the writer.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     pub failing: Mutex<Option<Failing>>,
-    /// How often there was no room in the journal.
+    /// Number of times that the journal could not allocate disk space.
     pub refusals: AtomicU64,
-    /// Held by whoever probes.
+    /// Held while a disk probe runs, so that only one runs at a time.
     pub probing: Mutex<()>,
 }
 
 impl Shared {
-    /// The disk refused what any write needs.
+    /// Records a disk failure that prevents all writes.
     pub(crate) fn disk_failed(&self, error: &AppendError) {
         let now = self.options.clock.wall();
         let mut failing = self.health.failing.lock();
@@ -36,7 +35,7 @@ impl Shared {
         *failing = Some(Failing { since, why: error.to_string() });
     }
 
-    /// The disk has what was written.
+    /// Clears the recorded disk failure after a successful sync.
     pub(crate) fn disk_works(&self) {
         *self.health.failing.lock() = None;
     }

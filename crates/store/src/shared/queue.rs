@@ -1,25 +1,23 @@
-//! A bounded queue between many threads and the one that works it off.
-//!
-//! Law: pushing never waits and never grows the queue beyond its bounds; it is refused instead. The
-//! work is done in the order in which it came.
+//! A bounded FIFO queue from many producer threads to the log's worker threads. Pushing never
+//! blocks: a full queue rejects the item.
 
 use crate::sync::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Items for which room is kept while there are none: what one frame of a client brings.
+/// Queue capacity retained while idle; about the number of items that one client request produces.
 const ITEMS_KEEP: usize = 512;
 
-/// Why an item was not taken.
+/// The reason why the queue rejected an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// One of the bounds is reached.
+    /// The queue has reached its item limit or its byte limit.
     Full,
-    /// Nobody works it off any more.
+    /// The queue is closed.
     Closed,
 }
 
-/// The queue; items have a size in bytes.
+/// A FIFO queue that is bounded by both item count and total bytes.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     state: Mutex<State<T>>,
@@ -34,14 +32,14 @@ struct State<T> {
     items: VecDeque<(T, usize)>,
     bytes: usize,
     closed: bool,
-    /// Whoever works it off waits for something to do.
+    /// Whether the consumer is waiting for items.
     idle: bool,
-    /// Whoever worked it off was told that there will be nothing more.
+    /// Whether the consumer has seen the queue closed and empty, and so will not return.
     ended: bool,
 }
 
 impl<T> Queue<T> {
-    /// An empty queue of at most `count_max` items with at most `bytes_max` bytes.
+    /// Creates a queue limited to `count_max` items and `bytes_max` bytes.
     pub(crate) fn new(count_max: usize, bytes_max: usize) -> Queue<T> {
         let state =
             State { items: VecDeque::new(), bytes: 0, closed: false, idle: false, ended: false };
@@ -49,7 +47,8 @@ impl<T> Queue<T> {
         Queue { state: Mutex::new(state), ready, idled, count_max, bytes_max }
     }
 
-    /// Adds an item of `bytes`, or gives it back.
+    /// Adds an item of size `bytes` and wakes the consumer. Returns the item if the queue is full
+    /// or closed.
     pub(crate) fn push(&self, item: T, bytes: usize) -> Result<(), (Refused, T)> {
         let mut state = self.state.lock();
         self.add_within_bounds(&mut state, item, bytes)?;
@@ -57,21 +56,22 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// As [`push`](Self::push), but wakes nobody. Answers whether the caller has to [`wake`](Self::wake): whoever works the
-    /// queue off sleeps, and nobody was first.
+    /// Adds an item without waking the consumer. Returns whether the caller must call
+    /// [`wake`](Self::wake) later, which is the case if the consumer is asleep and this is the
+    /// first item.
     pub(crate) fn push_quietly(&self, item: T, bytes: usize) -> Result<bool, (Refused, T)> {
         let mut state = self.state.lock();
         self.add_within_bounds(&mut state, item, bytes)?;
         Ok(state.idle && state.items.len() == 1)
     }
 
-    /// Has what was pushed quietly worked off.
+    /// Wakes the consumer after [`push_quietly`](Self::push_quietly).
     pub(crate) fn wake(&self) {
         self.ready.notify_one();
     }
 
-    /// Adds items with their bytes, all at once for whoever works them off; gives back those that are
-    /// refused.
+    /// Adds several items with their sizes under one lock and wakes the consumer once. Returns the
+    /// rejected items.
     pub(crate) fn push_all(
         &self,
         items: impl IntoIterator<Item = (T, usize)>,
@@ -100,8 +100,8 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Adds an item whatever the bounds say, for the few that cannot be refused: as many as there
-    /// are topics. A closed queue takes it as long as somebody works it off; then it is given back.
+    /// Adds an item regardless of the limits, for rare commands that must not be rejected (about
+    /// one per topic). Returns the item only if the consumer has already exited.
     pub(crate) fn push_always(&self, item: T) -> Result<(), T> {
         let mut state = self.state.lock();
         if state.ended {
@@ -112,14 +112,14 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Waits for items and takes them in order, up to `bytes_max` but at least one; `None` once
-    /// the queue is closed and empty.
+    /// Blocks until there are items, then takes up to `bytes_max` of them, but at least one.
+    /// Returns `None` once the queue is closed and empty.
     pub(crate) fn drain(&self, bytes_max: usize) -> Option<Vec<T>> {
         self.drain_with(bytes_max, Duration::ZERO)
     }
 
-    /// As [`drain`](Self::drain), but where there is more than one item, it waits up to `patience`
-    /// for `bytes_max`. One alone never waits.
+    /// Works like [`drain`](Self::drain), but if several items are queued, waits up to `linger` for
+    /// `bytes_max` to accumulate. A single item is returned at once.
     pub(crate) fn drain_with(&self, bytes_max: usize, patience: Duration) -> Option<Vec<T>> {
         let mut state = self.state.lock();
         while state.items.is_empty() {
@@ -129,7 +129,7 @@ impl<T> Queue<T> {
                 state.ended = true;
                 return None;
             }
-            // What a burst took is given back before the long wait.
+            // Free the memory of a past burst before sleeping.
             state.items.shrink_to(ITEMS_KEEP);
             self.ready.wait(&mut state);
         }
@@ -157,18 +157,17 @@ impl<T> Queue<T> {
         Some(taken)
     }
 
-    /// Refuses everything from now on; what is in it is still worked off.
+    /// Rejects further pushes. Queued items are still delivered.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
         self.ready.notify_all();
     }
 
-    /// Whether it refuses everything.
     pub(crate) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }
 
-    /// Waits until everything in it is worked off, and whatever came of that is done.
+    /// Blocks until the queue is empty and the consumer has finished processing the last item.
     pub(crate) fn wait_idle(&self) {
         let mut state = self.state.lock();
         while !(state.idle && state.items.is_empty()) {
@@ -176,7 +175,7 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Items and bytes waiting.
+    /// Returns the number of queued items and their total bytes.
     pub(crate) fn load(&self) -> (usize, usize) {
         let state = self.state.lock();
         (state.items.len(), state.bytes)

@@ -1,6 +1,5 @@
-//! Answers that wait until what they are about is safe elsewhere: in a shared store, or in a write buffer.
-//!
-//! Law: they are given in the order in which the journal has what they are about, each once, and none is forgotten.
+//! Acknowledgements that are deferred until their frames are in the object store or the write
+//! buffer. Each is completed exactly once, in journal order.
 
 use crate::error::AppendError;
 use danube_core::intent::Persistence;
@@ -8,25 +7,28 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// Most answers that wait; what comes then is refused.
+/// Maximum number of deferred acknowledgements per destination; further writes fail as if the queue
+/// were full.
 const WAITING_MAX: usize = 256 << 10;
 
-/// Gives one.
+/// The callback that completes one deferred acknowledgement.
 pub(crate) type Answer = Box<dyn FnOnce(Result<(), AppendError>) + Send>;
-/// Hears that somebody waits.
+/// A callback that tells the uploader that an acknowledgement is waiting.
 pub(crate) type Ring = Box<dyn Fn() + Send + Sync>;
 
-/// Who waits for what.
+/// The deferred acknowledgements of the log, by remote destination.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
-    /// For the shared store.
+    /// Acknowledgements that wait for the object store.
     pub store: Waiting,
-    /// For the write buffer. What the store has is as safe.
+    /// Acknowledgements that wait for the write buffer. An upload to the object store completes
+    /// them too.
     pub buffer: Waiting,
 }
 
 impl Waits {
-    /// Where those wait who write at `level`, if they do.
+    /// Returns the queue in which writes with persistence `level` wait, or `None` if they are
+    /// acknowledged locally.
     pub(crate) fn of(&self, level: Persistence) -> Option<&Waiting> {
         match level {
             Persistence::None | Persistence::Wal | Persistence::WalShipped => None,
@@ -35,25 +37,25 @@ impl Waits {
         }
     }
 
-    /// Whoever comes from now on is refused.
+    /// Fails all pending and future deferred acknowledgements.
     pub(crate) fn close(&self) {
         self.store.close();
         self.buffer.close();
     }
 }
 
-/// Who waits.
+/// The acknowledgements that wait for one remote destination.
 #[derive(Default)]
 pub(crate) struct Waiting(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// By rising log sequence numbers.
+    /// Pending acknowledgements, in ascending order of log sequence number.
     answers: VecDeque<(u64, Answer)>,
-    /// What is below this log sequence number is safe.
+    /// All frames below this log sequence number are stored remotely.
     safe: u64,
     ring: Option<Ring>,
-    /// What whoever comes is told at once; `None` while it may become safe.
+    /// If set, new writes complete at once with this result instead of waiting.
     outcome: Option<Result<(), AppendError>>,
 }
 
@@ -64,7 +66,7 @@ impl State {
 }
 
 impl Waiting {
-    /// Answers once frame `lsn` is safe, and all before it.
+    /// Calls `callback` once frame `lsn` and all earlier frames are stored remotely.
     pub(crate) fn push(&self, lsn: u64, answer: Answer) {
         let mut state = self.0.lock();
         let outcome = match &state.outcome {
@@ -83,7 +85,8 @@ impl Waiting {
         answer(outcome);
     }
 
-    /// Whom to tell that somebody waits, from now on.
+    /// Sets or clears the callback that runs whenever an acknowledgement starts waiting. It runs at
+    /// once if one already is.
     pub(crate) fn tell(&self, ring: Option<Ring>) {
         let mut state = self.0.lock();
         if let Some(ring) = ring.as_ref().filter(|_| !state.answers.is_empty()) {
@@ -92,7 +95,7 @@ impl Waiting {
         state.ring = ring;
     }
 
-    /// Everything below `end` is safe.
+    /// Completes the acknowledgements of all frames below log sequence number `end`.
     pub(crate) fn safe(&self, end: u64) {
         let mut state = self.0.lock();
         state.safe = state.safe.max(end);
@@ -102,12 +105,13 @@ impl Waiting {
         due.into_iter().for_each(|(_, answer)| answer(Ok(())));
     }
 
-    /// Nobody sees to it any more that anything becomes safe: whoever waits is told so.
+    /// Fails all pending acknowledgements, because uploads have stopped.
     pub(crate) fn give_up(&self) {
         self.settle(&Err(AppendError::Unshipped));
     }
 
-    /// Tells all who wait, and everybody who comes, until it [resumes](Self::resume).
+    /// Completes all pending acknowledgements with `outcome`, and future ones too until
+    /// [`resume`](Self::resume) is called.
     pub(crate) fn leave(&self, outcome: &Result<(), AppendError>) {
         let mut state = self.0.lock();
         if !state.is_closed() {
@@ -117,7 +121,7 @@ impl Waiting {
         self.settle(outcome);
     }
 
-    /// From now on it may become safe again.
+    /// Makes new acknowledgements wait for the remote destination again.
     pub(crate) fn resume(&self) {
         let mut state = self.0.lock();
         if !state.is_closed() {
@@ -125,7 +129,7 @@ impl Waiting {
         }
     }
 
-    /// Whoever comes from now on is refused.
+    /// Fails all pending and future acknowledgements, permanently.
     pub(crate) fn close(&self) {
         self.0.lock().outcome = Some(Err(AppendError::Closed));
         self.give_up();
@@ -139,6 +143,6 @@ impl Waiting {
 
 impl fmt::Debug for Waiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Waiting").finish_non_exhaustive()
+        f.debug_struct("DeferredAckQueue").finish_non_exhaustive()
     }
 }

@@ -1,9 +1,10 @@
-//! A bell between the writer and the thread that does background work.
+//! The signal that wakes the maintenance thread.
 
 use parking_lot::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// Rings once for any number of [`set`](Wake::set)s.
+/// A wake-up signal. Any number of [`notify`](WakeSignal::notify) calls before a wait cause one
+/// wake-up.
 #[derive(Debug, Default)]
 pub(crate) struct Wake {
     state: Mutex<State>,
@@ -17,31 +18,30 @@ struct State {
 }
 
 impl Wake {
-    /// There is something to do.
+    /// Wakes the maintenance thread.
     pub(crate) fn set(&self) {
         self.state.lock().set = true;
         self.rang.notify_one();
     }
 
-    /// There will be nothing more to do.
+    /// Tells the maintenance thread to exit.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
         self.rang.notify_all();
     }
 
-    /// Whether there will be nothing more to do.
     pub(crate) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }
 
-    /// Waits for so long, whatever there is to do, unless it is closed.
+    /// Sleeps for `time`, ignoring notifications. Returns early only if the signal is closed.
     pub(crate) fn rest(&self, time: Duration) {
         let until = Instant::now() + time;
         let mut state = self.state.lock();
         while !state.closed && !self.rang.wait_until(&mut state, until).timed_out() {}
     }
 
-    /// Waits until there is something to do or `patience` is over; `false` once closed.
+    /// Waits for a notification or for `timeout`. Returns `false` once the signal is closed.
     pub(crate) fn wait(&self, patience: Duration) -> bool {
         let mut state = self.state.lock();
         if !state.set && !state.closed {

@@ -1,47 +1,46 @@
-//! Who reads ahead: the one who reads much, in order and alone.
-//!
-//! Law: numbers in, a decision out. Several who read at once share the operating system's cache.
+//! Decides which file gets read-ahead: one that a single reader reads sequentially in large pieces.
+//! Other concurrent readers use the page cache.
 
 use std::collections::VecDeque;
 
-/// Smaller reads do not count, in bytes.
+/// Reads smaller than this many bytes are ignored for read-ahead.
 const READ_MIN: u64 = 64 << 10;
-/// So many reads in a row make an order.
+/// Number of consecutive reads after which access counts as sequential.
 const IN_ORDER: u32 = 2;
-/// Bytes that a read may leave out before it, or repeat, and still go on in order.
+/// Maximum gap or overlap in bytes between two reads that still counts as sequential.
 const SLACK: u64 = 1 << 20;
-/// After so many reads of others, who read ahead is taken to be gone.
+/// Number of reads of other files after which the current read-ahead user is considered gone.
 const ALONE: u64 = 16;
-/// For so many reads nothing is tried again that turned out to be of no use.
+/// Number of reads for which read-ahead stays off after it proved useless.
 const PAUSE: u64 = 16;
-/// Files whose last read is remembered.
+/// Number of files whose last read position is tracked.
 const FILES_MAX: usize = 16;
 
-/// Where the last read of a file ended.
+/// The position at which the last read of a file ended.
 #[derive(Debug, Clone, Copy)]
 struct Place {
     file: u64,
     end: u64,
-    /// Reads in a row.
+    /// Number of consecutive sequential reads.
     in_order: u32,
 }
 
-/// What was read lately.
+/// Tracks recent reads to detect sequential access.
 #[derive(Debug, Default)]
 pub(super) struct Policy {
     reads: u64,
-    /// The latest at the back.
+    /// Recent read positions, most recent last.
     places: VecDeque<Place>,
-    /// Whose file is read ahead, and when it was read last.
+    /// The file that is being read ahead, and the value of `reads` at its last read.
     served: Option<(u64, u64)>,
-    /// A file was read ahead nearly to its end, so the next one may go on at once.
+    /// Whether read-ahead is near the end of a file, so that the next file can take over at once.
     ending: bool,
     not_before: u64,
 }
 
 impl Policy {
-    /// Takes note of a read of `len` bytes of `file` from byte `at` on. Whether it is, or may be, served
-    /// by what is read ahead.
+    /// Records a read of `len` bytes at offset `at` of `file`. Returns whether read-ahead should
+    /// serve it.
     pub fn note(&mut self, file: u64, at: u64, len: u64) -> bool {
         if len < READ_MIN {
             return false;
@@ -67,22 +66,22 @@ impl Policy {
         goes_on && self.reads >= self.not_before
     }
 
-    /// `file` is read ahead from now on.
+    /// Records that read-ahead has started for `file`.
     pub fn serves(&mut self, file: u64) {
         (self.served, self.ending) = (Some((file, self.reads)), false);
     }
 
-    /// There is not much left of the file that is read ahead.
+    /// Records that read-ahead is near the end of its file.
     pub fn is_ending(&mut self) {
         self.ending = true;
     }
 
-    /// Nothing is read ahead any more, because that file has no more.
+    /// Records that read-ahead has reached the end of its file.
     pub fn has_ended(&mut self) {
         (self.served, self.ending) = (None, true);
     }
 
-    /// Nothing is read ahead any more, nor for a while, as it is of no use.
+    /// Turns read-ahead off for a number of reads, because it did not help.
     pub fn pauses(&mut self) {
         self.served = None;
         self.not_before = self.reads + PAUSE;
@@ -95,7 +94,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Which of so many reads in a row, from `at` on, are served.
+    /// Issues `count` sequential 1 MiB reads from `at` and returns which of them read-ahead would
+    /// serve.
     fn reads(policy: &mut Policy, file: u64, at: u64, count: u64) -> Vec<bool> {
         (0..count).map(|read| policy.note(file, at + read * MIB, MIB)).collect()
     }
@@ -118,7 +118,7 @@ mod tests {
         policy.serves(1);
         for read in 5..50 {
             assert!(policy.note(1, read * MIB, MIB));
-            assert!(!policy.note(2, read * MIB, MIB), "somebody else is served");
+            assert!(!policy.note(2, read * MIB, MIB), "read-ahead is in use for another file");
         }
         let alone = reads(&mut policy, 2, 50 * MIB, 20);
         assert_eq!(alone.iter().position(|served| *served), Some(ALONE as usize - 1));

@@ -1,4 +1,4 @@
-//! That a file reads the same with what is read ahead and without, and who gets it.
+//! Tests that read-ahead returns the same bytes as ordinary reads, and when it is used.
 
 use super::*;
 use crate::disk::OsDisk;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 const MIB: usize = 1 << 20;
 const FILE_BYTES: usize = 12 * MIB + 777;
 
-/// A disk that counts what is read past its cache, and what becomes of that.
+/// Counts the direct reads of a test disk and controls their outcome.
 #[derive(Default)]
 struct Counting {
     windows: AtomicU64,
@@ -75,7 +75,7 @@ impl Disk for CountingDisk {
     }
 }
 
-/// Files of [`FILE_BYTES`], on a disk that reads ahead.
+/// Test files of [`FILE_BYTES`] on a disk with read-ahead.
 struct Setting {
     counting: Arc<Counting>,
     disk: AheadDisk,
@@ -101,7 +101,7 @@ impl Setting {
         self.disk.open(&self.dir.path().join(file.to_string())).expect("opens")
     }
 
-    /// Reads in one of two ways, and looks whether it is what the file has.
+    /// Reads with `read_new` or `read_at`, depending on `len`, and checks the bytes.
     fn check(&self, file: &dyn DiskFile, at: usize, len: usize) {
         let expected = &self.bytes[at.min(FILE_BYTES)..(at + len).min(FILE_BYTES)];
         let read = if len.is_multiple_of(2) {
@@ -115,7 +115,7 @@ impl Setting {
         assert!(read == expected, "{len} bytes from {at} on");
     }
 
-    /// Reads all of a file in order, `len` bytes at a time.
+    /// Reads a whole file sequentially, `len` bytes at a time.
     fn check_all(&self, file: usize, len: usize) {
         let file = self.open(file);
         (0..FILE_BYTES).step_by(len).for_each(|at| self.check(&*file, at, len));
@@ -132,7 +132,7 @@ fn one_file_after_the_other_is_read_ahead_and_reads_the_same() {
         for len in [100_000, 128 << 10, MIB - 1, MIB + 12_345] {
             let setting = Setting::new(3, background);
             (0..3).for_each(|file| setting.check_all(file, len));
-            // Few of the first file are read in the ordinary way, and none of the others.
+            // Only the start of the first file is read without read-ahead.
             let windows = setting.windows();
             assert!((12..=21).contains(&windows), "{windows} of {len} bytes");
         }

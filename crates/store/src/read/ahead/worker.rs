@@ -1,7 +1,4 @@
-//! The thread that reads what is to come.
-//!
-//! Law: there are never more buffers than were made; each is either free, on its way, or held by
-//! whoever reads.
+//! The read-ahead thread and its fixed pool of buffers.
 
 use crate::disk::UncachedFile;
 use crate::disk::large::{LARGE_BYTES, Large};
@@ -11,30 +8,28 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{Builder, JoinHandle};
 
-/// Buffers: two that what is read may lie in, and two on their way.
+/// Number of read-ahead buffers: two that the current read may span, and two in flight.
 const BUFFERS: usize = 4;
 
-/// What is to be read.
+/// A request for one direct read.
 pub(super) struct Wanted {
-    /// By whom.
+    /// Id of the read-ahead stream that submitted the request.
     pub stream: u64,
-    /// From what.
     pub file: Arc<dyn UncachedFile>,
-    /// From which byte on.
+    /// File offset of the read.
     pub at: u64,
-    /// How many.
     pub len: usize,
 }
 
-/// What was read.
+/// A buffer with the result of one direct read.
 pub(super) struct Window {
-    /// For whom.
+    /// Id of the read-ahead stream that submitted the read.
     pub stream: u64,
-    /// From which byte on.
+    /// File offset of the first byte.
     pub at: u64,
     len: usize,
     buffer: Large,
-    /// What the disk said.
+    /// The number of bytes read, or the I/O error.
     outcome: io::Result<usize>,
 }
 
@@ -44,26 +39,25 @@ impl Window {
         Window { stream, at, len, buffer, outcome }
     }
 
-    /// Byte behind it.
+    /// Returns the file offset of the end of the window.
     pub fn end(&self) -> u64 {
         self.at + self.len as u64
     }
 
-    /// Whether all of it is there.
+    /// Returns whether the read succeeded in full.
     pub fn is_whole(&self) -> bool {
         self.outcome.as_ref().is_ok_and(|filled| *filled == self.len)
     }
 
-    /// Its bytes.
     pub fn bytes(&self) -> &[u8] {
         self.buffer.bytes(self.len)
     }
 }
 
-/// Most bytes of a window.
+/// Maximum size of one direct read in bytes.
 pub(super) const WINDOW_MAX: u64 = LARGE_BYTES as u64;
 
-/// Reads windows, in the order in which they were wanted.
+/// Performs direct reads in the order in which they are submitted.
 pub(super) struct Worker {
     free: Vec<Large>,
     on_their_way: usize,
@@ -76,15 +70,15 @@ enum By {
         read: Receiver<Window>,
         thread: Option<JoinHandle<()>>,
     },
-    /// Whoever asks, where there are no threads.
+    /// Reads run on the submitting thread; used when background threads are disabled.
     Caller(VecDeque<Window>),
 }
 
 impl Worker {
-    /// One with its buffers, and a thread if `background`.
+    /// Allocates the buffers and, if `background` is set, spawns the thread.
     ///
     /// # Errors
-    /// When there is no memory for it, or no thread.
+    /// Fails if allocation or spawning fails.
     pub fn begin(background: bool) -> io::Result<Worker> {
         let free = (0..BUFFERS).map(|_| Large::new()).collect::<io::Result<_>>()?;
         let by = if background {
@@ -105,18 +99,19 @@ impl Worker {
         Ok(Worker { free, on_their_way: 0, by })
     }
 
-    /// Whether anything can be asked for.
+    /// Returns whether a buffer is free for another read.
     pub fn has_room(&self) -> bool {
         !self.free.is_empty()
     }
 
-    /// Asks for `wanted`, if there is room for it.
+    /// Submits a read. Does nothing if no buffer is free.
     pub fn ask(&mut self, wanted: Wanted) {
         let Some(buffer) = self.free.pop() else { return };
         match &mut self.by {
             By::Caller(read) => read.push_back(Window::read(wanted, buffer)),
             By::Thread { wanted: to, .. } => {
-                // There is room for as many as there are buffers; a thread that is gone is told by `next`.
+                // The channel has a slot per buffer, so this never blocks. `next` detects a dead
+                // thread.
                 if let Some(to) = to {
                     let _ = to.send((wanted, buffer));
                 }
@@ -125,7 +120,8 @@ impl Worker {
         self.on_their_way += 1;
     }
 
-    /// Waits for what was asked for first; `None` if nothing is on its way, or the thread is gone.
+    /// Waits for the oldest submitted read. Returns `None` if none is in flight or the thread has
+    /// exited.
     pub fn next(&mut self) -> Option<Window> {
         self.on_their_way = self.on_their_way.checked_sub(1)?;
         match &mut self.by {
@@ -134,7 +130,7 @@ impl Worker {
         }
     }
 
-    /// Takes a window back.
+    /// Returns a window's buffer to the pool.
     pub fn give_back(&mut self, window: Window) {
         self.free.push(window.buffer);
     }
@@ -144,7 +140,7 @@ impl Drop for Worker {
     fn drop(&mut self) {
         if let By::Thread { wanted, thread, .. } = &mut self.by {
             drop(wanted.take());
-            // It ends with what is on its way; what it has read is of use to nobody.
+            // The thread exits after its in-flight reads, whose results are discarded.
             let _ = thread.take().map(JoinHandle::join);
         }
     }
