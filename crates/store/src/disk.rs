@@ -191,7 +191,10 @@ pub(crate) fn read_new_available(file: &dyn DiskFile, at: u64, len: usize) -> io
 
 fn check_short(file: &dyn DiskFile, at: u64, filled: usize, wanted: usize) -> io::Result<()> {
     if filled < wanted && file.len()? > at + filled as u64 {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "short read before the end of the file"));
+        return Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "short read before the end of the file",
+        ));
     }
     Ok(())
 }

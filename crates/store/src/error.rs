@@ -32,9 +32,7 @@ pub struct Damage {
 pub enum OpenError {
     /// Another process holds the lock on the log directory.
     #[error("{} is in use by another process; stop it, or choose another directory", dir.display())]
-    Locked {
-        dir: PathBuf,
-    },
+    Locked { dir: PathBuf },
     /// A file system operation failed.
     #[error("cannot {action} {}: {error}; check that the disk is mounted and writable", path.display())]
     Io {
@@ -49,11 +47,7 @@ pub enum OpenError {
         "{} has format {version}, but this release reads format {supported}; start the \
          release that wrote it, or use an empty directory", path.display()
     )]
-    Version {
-        path: PathBuf,
-        version: u32,
-        supported: u32,
-    },
+    Version { path: PathBuf, version: u32, supported: u32 },
     /// A log of format 3 cannot be migrated. The release that wrote it can still be started.
     #[error("cannot migrate the log in {} from format 3, and it is unchanged: {reason}", dir.display())]
     Migration {
@@ -130,8 +124,10 @@ pub enum AppendError {
     #[error("append without a record; give at least one")]
     Empty,
     /// The topic handle is stale: the topic has since been assigned a higher epoch.
-    #[error("topic {topic} is at epoch {current}, so writes at epoch {epoch} are fenced; look the \
-         topic up again")]
+    #[error(
+        "topic {topic} is at epoch {current}, so writes at epoch {epoch} are fenced; look the \
+         topic up again"
+    )]
     Fenced {
         topic: TopicId,
         /// Epoch of the stale handle.
@@ -141,10 +137,7 @@ pub enum AppendError {
     },
     /// A batch from an idempotent producer failed the sequence number check.
     #[error("topic {topic}: {why}")]
-    Sequence {
-        topic: TopicId,
-        why: SequenceRefusal,
-    },
+    Sequence { topic: TopicId, why: SequenceRefusal },
     /// The topic was deleted.
     #[error("topic {0} is deleted")]
     Forgotten(TopicId),
@@ -152,8 +145,10 @@ pub enum AppendError {
     #[error("topic {0} has no offsets left; create a new topic")]
     Exhausted(TopicId),
     /// An atomic append included subscription progress of a topic that belongs to a different log.
-    #[error("cannot record the progress of topic {0} atomically with this append: it is in a \
-         different log directory; record it separately")]
+    #[error(
+        "cannot record the progress of topic {0} atomically with this append: it is in a \
+         different log directory; record it separately"
+    )]
     Elsewhere(TopicId),
     /// The topic is stopped because its data in the log is damaged.
     #[error(transparent)]

@@ -182,7 +182,8 @@ impl Journal {
         synced: bool,
         lsn: u64,
     ) -> Result<(), AppendError> {
-        let active = self.active.as_mut().expect("the writer prepared a journal file for this group");
+        let active =
+            self.active.as_mut().expect("the writer prepared a journal file for this group");
         let options = &self.shared.options;
         let suits = self.direct.suits(group, synced, options);
         let direct = if suits { self.direct.write(active, group, options) } else { None };

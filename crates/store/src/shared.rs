@@ -143,7 +143,9 @@ pub(crate) fn answer<T, E>(done: Option<Done<T, E>>, outcome: Result<T, E>) {
     if let Some(done) = done
         && catch_unwind(AssertUnwindSafe(|| done(outcome))).is_err()
     {
-        tracing::error!("a completion callback of the log panicked; its request may never complete");
+        tracing::error!(
+            "a completion callback of the log panicked; its request may never complete"
+        );
     }
 }
 

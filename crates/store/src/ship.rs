@@ -1,11 +1,12 @@
-//! What the journal takes in, cut into files from which another machine can go on.
+//! Reads the journal as WAL chunks for upload to the object store or the write buffer.
 //!
-//! A cut is a journal file of its own: the frames since the last one, under a number of its own and with the log
-//! sequence numbers that they have. A directory that has all cuts since a checkpoint opens like one whose journal was
-//! written there. What this leaves to others: where cuts go, and when.
+//! A chunk is a self-contained journal file with the frames since the previous chunk, under their
+//! original log sequence numbers. A checkpoint plus all later chunks can be opened as a log. The
+//! caller decides where and when to upload.
 //!
-//! Law: a frame is cut once, in order, and never changes after that: it is durable here, but for a write buffer. It stays
-//! in the journal until somebody says that a store has its cut.
+//! Invariant: each frame is read once, in order, and does not change afterwards. Frames for the
+//! object store are synced locally first, and their journal files are held until the upload is
+//! confirmed.
 
 use crate::compact::flush;
 use crate::error::{AppendError, TendError};
@@ -23,64 +24,66 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 
 pub(crate) mod rebuild;
 
-/// A journal file that is nowhere yet.
+/// A run of journal frames, encoded as a self-contained journal file for upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
-    /// Its bytes.
     pub bytes: Vec<u8>,
-    /// Log sequence number of its first frame.
+    /// Log sequence number of the first frame.
     pub begin: u64,
-    /// Log sequence number of the first frame that comes after it.
+    /// Log sequence number one past the last frame.
     pub end: u64,
-    /// What is in it, by topic.
+    /// The size of the chunk's frames, by topic.
     pub shares: Vec<Share>,
 }
 
-/// What a cut has of one topic.
+/// One topic's part of a WAL chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Share {
-    /// Which.
     pub topic: TopicId,
-    /// Bytes of its frames.
+    /// Total size of the topic's frames in the chunk, in bytes.
     pub bytes: u64,
-    /// Whether those who write to it wait until the cut is safe.
+    /// Whether the topic's producers are waiting for the chunk to reach the object store.
     pub waits: bool,
 }
 
 impl Cut {
-    /// Who made the cut that begins with these bytes: what was given to [`Cutter::next`]. `None` if it is none.
+    /// Returns the id that was passed to [`WalReader::next_chunk`], given the first bytes of a
+    /// chunk. Returns `None` if they are not a valid header.
     pub fn id(begin: &[u8]) -> Option<u128> {
         let header = FileHeader::decode(begin.first_chunk()?)?;
         Some(u128::from_le_bytes(header.boot))
     }
 }
 
-/// Cuts the journal of an open store.
+/// Reads the journal of an open log as consecutive [`WalChunk`]s, and completes the writes that
+/// wait for their upload.
 pub struct Cutter {
     shared: Arc<Shared>,
     files: Files,
-    /// The frame before the next one.
+    /// The journal position after the last frame read.
     tip: Tip,
-    /// Where the next one is looked for: a journal file, and a byte of it.
+    /// Where to look for the next frame: journal file and byte offset.
     at: (u64, u64),
-    /// For whom, and which of the cutters for them.
+    /// The destination of the chunks. `generation` tells whether this is its newest reader.
     whom: Whom,
     turn: u64,
 }
 
-/// For whom the journal is cut.
+/// The remote destination that a [`WalReader`] reads for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Whom {
-    /// A shared store: journal files stay until it has them.
+    /// The object store. Journal files are held until it has their frames.
     Store,
-    /// A write buffer: it gets frames as soon as they are written, as the store will have them.
+    /// The write buffer. It receives frames as soon as they are written, without waiting for a
+    /// local sync.
     Buffer,
 }
 
 impl Drop for Cutter {
-    /// Nobody ships any more, so nothing has to stay for that, and nobody has to wait.
+    /// Releases the held journal files and fails the writes that wait for an upload, unless a newer
+    /// reader has taken over.
     fn drop(&mut self) {
-        // Under the lock under which the next one begins, or this would undo what that one holds.
+        // Hold the lock that a new reader takes, so that this cannot release that reader's files.
         let files = self.shared.files.lock();
         if self.shared.cutters[self.whom as usize].load(Acquire) != self.turn {
             return;
@@ -96,10 +99,10 @@ impl Drop for Cutter {
 }
 
 impl Cutter {
-    /// Begins with the oldest frame that is not in a sealed file.
+    /// Creates a reader for the object store that starts at the oldest unsealed frame.
     pub(crate) fn new(shared: Arc<Shared>) -> Cutter {
         let files = Files::new(Arc::clone(&shared), Arc::clone(&shared.disk));
-        // From now on this one stays, unless it is being sealed already.
+        // Hold this file from now on, unless it is already being sealed.
         let known = shared.files.lock();
         let (first, lsn) = known.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
         shared.shipped_below.store(first, Release);
@@ -110,7 +113,7 @@ impl Cutter {
         Cutter { shared, files, tip, at, whom, turn }
     }
 
-    /// Begins with frame `from`, for a write buffer.
+    /// Creates a reader for the write buffer that starts at log sequence number `from`.
     pub(crate) fn buffering(shared: Arc<Shared>, from: u64) -> Cutter {
         let files = Files::new(Arc::clone(&shared), Arc::clone(&shared.disk));
         let (whom, at) = (Whom::Buffer, (u64::MAX, 0));
@@ -126,20 +129,23 @@ impl Cutter {
         }
     }
 
-    /// Says what whoever waits is told, and everybody who comes, until somebody cuts again: that it is fine, or that it
-    /// is not.
+    /// Stops reading and completes all pending and future writes that wait for this destination:
+    /// with success if `succeed` is set, otherwise with an error. A new write buffer reader makes
+    /// them wait again.
     pub fn leave(self, is_fine: bool) {
         let outcome = if is_fine { Ok(()) } else { Err(AppendError::Unshipped) };
         self.waiting().leave(&outcome);
     }
 
-    /// Ends, and leaves whoever waits to the next cutter: that one answers them, or refuses them when it is dropped.
+    /// Stops reading and leaves the waiting writes to the next reader, which completes them, or
+    /// fails them when it is dropped.
     pub fn hand_over(mut self) {
-        // Turns count from 1, so this is no longer the cutter whose end means anything.
+        // Generations start at 1, so `drop` treats this reader as superseded.
         self.turn = 0;
     }
 
-    /// Says that all cuts up to this log sequence number are safe elsewhere: what has only such frames may go.
+    /// Records that all frames below log sequence number `end` are uploaded, so that their journal
+    /// files may be sealed.
     pub fn shipped(&self, end: u64) {
         let files = self.shared.files.lock();
         let holds = files.iter().rev().find(|(_, first)| **first <= end);
@@ -147,23 +153,24 @@ impl Cutter {
         self.shared.shipped_below.store(below, Release);
     }
 
-    /// How many journal files were sealed so far; with each a base begins later.
+    /// Returns the number of journal files sealed so far. Each one advances the journal position of
+    /// the next snapshot.
     pub fn files_sealed(&self) -> u64 {
         self.shared.counters.files_sealed.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// As [`Store::bytes_journaled`](crate::Store::bytes_journaled).
+    /// Returns the bytes written to the journal since the log was opened.
     pub fn bytes_journaled(&self) -> u64 {
         self.shared.counters.bytes.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Bytes at which a journal file is full.
+    /// Returns the size in bytes at which a journal file is full.
     pub fn file_bytes_max(&self) -> u64 {
         self.shared.tuned.file_bytes_max()
     }
 
-    /// Says that everything up to this log sequence number can be restored from elsewhere: who has waited for that
-    /// is answered.
+    /// Records that all frames below log sequence number `end` can be restored from remote storage,
+    /// and acknowledges the writes that waited for that.
     pub fn safe(&self, end: u64) {
         self.waiting().safe(end);
         if self.whom == Whom::Store {
@@ -171,17 +178,21 @@ impl Cutter {
         }
     }
 
-    /// Has `ring` called when somebody waits for that. It must be cheap.
+    /// Registers `notify` to be called whenever a write starts waiting for an upload. It must be
+    /// cheap.
     pub fn when_wanted(&self, ring: impl Fn() + Send + Sync + 'static) {
         self.waiting().tell(Some(Box::new(ring)));
     }
 
-    /// The next cut, as journal file `number`: what is durable by now, up to about `bytes_max`. `None` if nothing new
-    /// came. `id` tells it from any other under that name; it stands where a journal file has the running of the machine
-    /// that wrote it, and like one that is over.
+    /// Returns the next chunk, of about `bytes_max` at most, encoded as journal file `number`.
+    /// Returns `None` if there are no new frames. For the object store, syncs the journal first.
+    ///
+    /// `id` distinguishes the chunk from any other with the same number. It is stored in the
+    /// header's boot id field, so recovery treats the chunk as written before a reboot.
     ///
     /// # Errors
-    /// [`TendError`]: the journal cannot be made durable, or not be read. The next try begins in the same place.
+    /// Returns [`MaintenanceError`] if the journal cannot be synced or read. A retry starts at the
+    /// same position.
     pub fn next(
         &mut self,
         number: u64,
@@ -193,7 +204,7 @@ impl Cutter {
             Whom::Buffer => self.shared.settled.load(Acquire),
         };
         loop {
-            // What was sealed before this began is not in the journal any more.
+            // Skip frames whose files have been sealed and have left the journal.
             self.tip.lsn = self.tip.lsn.max(self.oldest().unwrap_or(end));
             if self.tip.lsn >= end {
                 return Ok(None);
@@ -202,18 +213,19 @@ impl Cutter {
             let error = match self.cut((number, id), bytes_max, end) {
                 Ok(cut) => return Ok(Some(cut)),
                 Err(error) => {
-                    TendError::io("ship what is in", &self.shared.path(self.at.0), &error)
+                    TendError::io("read a WAL chunk from", &self.shared.path(self.at.0), &error)
                 }
             };
             (self.tip, self.at) = begun;
-            // A file that could not wait for the store may also go while it is read.
+            // Retry only if the file was sealed during the read because it could not be held any
+            // longer.
             if self.oldest().is_some_and(|oldest| oldest <= self.tip.lsn) {
                 return Err(error);
             }
         }
     }
 
-    /// Log sequence number of the first frame that the journal still has.
+    /// Returns the first log sequence number that is still in the journal.
     fn oldest(&self) -> Option<u64> {
         self.shared.files.lock().first_key_value().map(|(_, lsn)| *lsn)
     }
@@ -256,7 +268,8 @@ impl Cutter {
         shares.map(|(topic, bytes)| Share { topic, bytes, waits: waits(&topic) }).collect()
     }
 
-    /// The journal file that has the next frame, and the first log sequence number that it has not.
+    /// Returns the journal file that holds the next frame, and the log sequence number at which to
+    /// stop reading it.
     fn file(&self, end: u64) -> (u64, u64) {
         let files = self.shared.files.lock();
         let mut until = end;
@@ -269,7 +282,7 @@ impl Cutter {
         (self.at.0, until)
     }
 
-    /// Takes over the next frame of a file.
+    /// Copies the next frame from `scan` to `bytes`, re-encoding its header for file `number`.
     fn frame(&mut self, scan: &mut Scan, number: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let missing = |what: &str, lsn: u64| io::Error::other(format!("frame {lsn} {what}"));
         let wanted = self.tip.lsn;
@@ -289,7 +302,7 @@ impl Cutter {
                 Ok(())
             }
             Seen::BadPayload(header) => Err(missing("is damaged", header.lsn)),
-            // Void frames, or those of an earlier cut: the file was opened anew.
+            // Skip invalid frames, and frames of earlier chunks if the file is read from its start.
             Seen::Unreadable | Seen::End => match scan.next_frame(self.at.1 + 1)? {
                 Some(at) => {
                     self.at.1 = at;

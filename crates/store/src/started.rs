@@ -1,12 +1,10 @@
-//! Which start of the process had the log open last: a small file in the log's directory, which the
-//! catalog's own note is held against before anything is opened.
+//! The start marker: a small file that records which broker incarnation last opened the log. It is
+//! compared with the catalog's record before the log is opened.
 //!
-//! A volume that is not mounted, a `--wal-dir` that was forgotten and a copy that was put back look like
-//! an empty or an older log, and a lost catalog like a new installation. Served all the same, they lose
-//! messages without a word. `docs/formats/log-start.md` has the file's bytes.
-//!
-//! Law: what does not belong together is refused before anything is changed, and goes on only after
-//! somebody has said so with `danube doctor --accept-lost-log`.
+//! An unmounted volume, a wrong `--wal-dir` or a restored backup looks like an empty or older log,
+//! and a lost catalog looks like a new installation. Serving those would lose messages silently, so
+//! the broker refuses to start until the operator runs `danube doctor --accept-lost-log`.
+//! `docs/formats/log-start.md` has the layout.
 
 use crate::disk::{Disk, put_whole, read_available};
 use crate::error::OpenError;
@@ -19,69 +17,72 @@ use std::path::{Path, PathBuf};
 const MAGIC: &[u8; 8] = b"DANUBEST";
 const LEN: usize = 20;
 
-/// What a log's directory says of itself.
+/// The contents of the start marker file in a log directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Started {
-    /// The last process start that had the log open; 0 when there was none.
+    /// The incarnation (process start counter) that last opened the log; 0 if none has.
     pub incarnation: Incarnation,
-    /// Whether the next start shall take the log as it is.
+    /// Whether the operator has accepted the log as it is, so that the next start skips the
+    /// comparison with the catalog.
     pub accepted: bool,
 }
 
-/// Why a log and a catalog do not belong together.
+/// A mismatch between the log and the catalog that prevents the broker from starting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Apart {
-    /// There is no log where there was one.
+    /// The catalog records that a log existed, but the directory has none.
     #[error(
-        "the log is missing: {} has none, and start {last} of this broker had one open. Is its volume \
-         mounted, and is --wal-dir as it was? If the log is gone for good, \
-         `danube doctor --accept-lost-log {}` lets the broker start without it, and without the messages",
+        "the log is missing: {} contains no log, but the catalog records that start {last} \
+         of this broker opened one. Check that the volume is mounted and --wal-dir is \
+         unchanged. If the log is permanently lost, run `danube doctor --accept-lost-log {}` \
+         to start without its messages",
         dir.display(), dir.display()
     )]
     Missing {
-        /// Where it should be.
         dir: PathBuf,
-        /// The last start that the catalog has noted.
+        /// The last incarnation that opened the log, according to the catalog.
         last: Incarnation,
     },
-    /// The log was put back from a copy, or it is another one.
+    /// The log is older than the catalog: it was restored from a backup or is a different log.
     #[error(
-        "the log in {} is older than the catalog: start {theirs} of this broker was the last to have it \
-         open, and the catalog has noted start {last}. Put the latest log back. If there is none, \
-         `danube doctor --accept-lost-log {}` lets the broker go on with this one, without what came later",
+        "the log in {} is older than the catalog: it was last opened by start {theirs} of \
+         this broker, but the catalog records start {last}. Restore the latest log. If it is \
+         lost, run `danube doctor --accept-lost-log {}` to continue with this one, without \
+         the later messages",
         dir.display(), dir.display()
     )]
     Older {
-        /// Where it is.
         dir: PathBuf,
-        /// The last start that it has seen.
+        /// The last incarnation that opened the log, according to the log.
         theirs: Incarnation,
-        /// The last one that the catalog has noted.
+        /// The last incarnation that opened the log, according to the catalog.
         last: Incarnation,
     },
-    /// The catalog was lost, or put back from a copy.
+    /// The catalog is older than the log: it was lost or restored from a backup.
     #[error(
-        "the catalog is older than the log in {}: start {theirs} of this broker had that open, and the \
-         catalog has counted {granted}. Put the latest catalog back (`raft` in the data directory). If \
-         there is none, `danube doctor --accept-lost-log {}` lets the broker go on with this one; the \
-         messages of topics that it does not know are deleted then",
+        "the catalog is older than the log in {}: the log was opened by start {theirs} of \
+         this broker, but the catalog records only {granted} starts. Restore the latest \
+         catalog (`raft` in the data directory). If it is lost, run `danube doctor \
+         --accept-lost-log {}` to continue with this one; that deletes the messages of topics \
+         that are not in the catalog",
         dir.display(), dir.display()
     )]
     Newer {
-        /// Where the log is.
         dir: PathBuf,
-        /// The last start that it has seen.
+        /// The last incarnation that opened the log, according to the log.
         theirs: Incarnation,
-        /// The starts that the catalog has counted.
+        /// The highest incarnation that the catalog has assigned.
         granted: Incarnation,
     },
 }
 
-/// Whether a log that says `found` belongs to a catalog that has counted `granted` starts and noted
-/// that `opened` was the last one to have the log open. A start may have died before the catalog's note.
+/// Checks that the log's start marker `found` is consistent with the catalog. `granted` is the
+/// highest incarnation that the catalog has assigned, and `opened` the last one that it recorded as
+/// opening the log. Any value between them is valid, because a start may crash before the catalog
+/// is updated.
 ///
 /// # Errors
-/// [`Apart`], unless somebody has accepted that.
+/// Returns [`LogMismatch`], unless the operator has accepted the log.
 pub fn check(
     dir: &Path,
     found: Option<Started>,
@@ -102,7 +103,7 @@ pub fn check(
     }
 }
 
-/// Path of the file in `dir`.
+/// Returns the path of the start marker file in `dir`.
 pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join("started")
 }
@@ -126,10 +127,10 @@ impl Started {
         is_whole.then(|| Started { incarnation: Incarnation(u32_at(8)), accepted })
     }
 
-    /// Reads what `dir` says; `None` where it has nothing, or is not there.
+    /// Reads the start marker in `dir`. Returns `None` if the file or the directory does not exist.
     ///
     /// # Errors
-    /// [`OpenError::Io`] when the file cannot be read, or is damaged.
+    /// Returns [`OpenError::Io`] if the file is unreadable or corrupt.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Started>, OpenError> {
         let path = path(dir);
         let refused = |error: io::Error| OpenError::io("read", &path, &error);
@@ -139,14 +140,14 @@ impl Started {
         };
         let mut bytes = [0; LEN];
         let filled = read_available(&*file, 0, &mut bytes).map_err(refused)?;
-        let damaged = || refused(io::Error::new(ErrorKind::InvalidData, "it is damaged"));
+        let damaged = || refused(io::Error::new(ErrorKind::InvalidData, "the file is damaged"));
         Started::decode(&bytes[..filled]).ok_or_else(damaged).map(Some)
     }
 
-    /// Has `dir` say this from now on, also after a power loss.
+    /// Atomically and durably writes the start marker in `dir`.
     ///
     /// # Errors
-    /// [`OpenError::Io`]: it says what it said before.
+    /// Returns [`OpenError::Io`] if a write fails.
     pub fn write(self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
         let path = path(dir);
         put_whole(disk, &path, &path.with_extension("new"), &self.encode())
@@ -155,17 +156,19 @@ impl Started {
     }
 }
 
-/// Has the next start take the log in `dir` as it is, which is made if it is missing.
+/// Marks the log in `dir` as accepted, so that the next start uses it even if it does not match the
+/// catalog. Creates the directory if necessary.
 ///
 /// # Errors
-/// [`OpenError::Locked`] when a process has it, [`OpenError::Io`] when it cannot be written.
+/// Returns [`OpenError::Locked`] if a process has the log open, or [`OpenError::Io`] if a write
+/// fails.
 pub fn accept(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     disk.make_dir(dir).map_err(|error| OpenError::io("make", dir, &error))?;
     let _lock = DirLock::take(disk, dir)?;
-    // One that is damaged says nothing, and is replaced.
+    // A corrupt marker is replaced.
     let found = Started::read(disk, dir).ok().flatten();
     let files = disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
-    // Some start has written what is there, if anything is.
+    // If there are log files, at least one incarnation has opened the log.
     let some = u32::from(files.iter().any(|file| file_number(file).is_some()));
     let incarnation = found.map_or(Incarnation(some), |found| found.incarnation);
     Started { incarnation, accepted: true }.write(disk, dir)
@@ -185,10 +188,11 @@ mod tests {
             told.map_err(|apart| apart.to_string())
         };
         for (found, granted, opened) in [
-            // A new installation, and one whose first start died before the log's file.
+            // A new installation, and one whose starts crashed before writing the marker.
             (None, 0, 0),
             (None, 3, 0),
-            // The usual, then starts that died before the log's file and before the catalog's note.
+            // The normal case, then crashes before the marker was written and before the catalog
+            // was updated.
             (log(7), 7, 7),
             (log(7), 9, 7),
             (log(9), 9, 7),
@@ -201,7 +205,8 @@ mod tests {
             (log(8), 7, 7, "catalog is older"),
             (log(1), 0, 0, "catalog is older"),
         ] {
-            let apart = check(found, granted, opened).expect_err("they are apart");
+            let apart =
+                check(found, granted, opened).expect_err("the log does not match the catalog");
             assert!(apart.contains(told), "{apart}");
             assert!(apart.contains("`danube doctor --accept-lost-log /wal`"), "{apart}");
             let accepted = found.unwrap_or(Started { incarnation: Incarnation(0), accepted: true });

@@ -1,4 +1,4 @@
-//! The store: a directory, its lock, its threads and its topics.
+//! [`Store`], the handle that owns a log directory, its threads and its topics.
 
 use crate::compact::Compactor;
 use crate::compact::base::{BaseFile, Bases};
@@ -31,14 +31,15 @@ pub(crate) mod topic_log;
 
 use share::share;
 
-/// The log of one data directory. Dropping it closes it.
+/// An open log, which stores the messages of all topics in one directory. Dropping it closes the
+/// log.
 pub struct Store {
     shared: Arc<Shared>,
     compactor: Arc<Mutex<Compactor>>,
     running: Mutex<Option<Running>>,
 }
 
-/// What closing ends, in this order.
+/// The threads and lock of an open log, in the order in which `close` releases them.
 struct Running {
     compactor: Option<JoinHandle<()>>,
     writer: JoinHandle<Result<(), CloseError>>,
@@ -47,14 +48,14 @@ struct Running {
 }
 
 impl Store {
-    /// Opens the log in `options.dir`, made if absent: takes its lock, reads the last checkpoint
-    /// and the journal after it. `progress` hears of each file that has been read. Damage stops
-    /// the topics it may have hit (see [`TopicLog::damage`]) and nothing else. No journal file is
-    /// made before the first append.
+    /// Opens the log in `options.dir`, creating the directory if necessary. Locks it, loads the
+    /// last checkpoint and replays the journal, calling `progress` after each file. Damage stops
+    /// only the topics that it may affect (see [`TopicLog::damage`]). The first journal file is
+    /// created by the first append.
     ///
     /// # Errors
-    /// [`OpenError`]: the directory is in use, cannot be read or written, holds another format,
-    /// or lacks the checkpoint that its journal builds upon.
+    /// Returns [`OpenError`] if the directory is in use or inaccessible, has another format, or
+    /// lacks a required checkpoint.
     pub fn open(
         options: StoreOptions,
         progress: &mut dyn FnMut(RecoveryProgress),
@@ -62,10 +63,10 @@ impl Store {
         Store::open_on(Arc::new(OsDisk), options, progress)
     }
 
-    /// As [`open`](Self::open), with the log's files on `disk`.
+    /// Opens the log like [`open`](Self::open), on the given `disk`.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// See [`open`](Self::open).
     pub fn open_on(
         disk: Arc<dyn Disk>,
         options: StoreOptions,
@@ -75,8 +76,8 @@ impl Store {
         disk.make_dir(&dir).map_err(|error| OpenError::io("make", &dir, &error))?;
         let lock = DirLock::take(&*disk, &dir)?;
         let mut found = recover(&*disk, &dir, progress)?;
-        // A killed process may have left bytes that only the kernel has. Once they are read and
-        // acted upon, they must not be lost to a later power cut.
+        // A killed process may have left data only in the page cache. Make it durable before
+        // consumers can see it.
         for unsecured in std::mem::take(&mut found.unsecured) {
             unsecured.secure(&*disk, &dir)?;
         }
@@ -98,33 +99,34 @@ impl Store {
         Ok(Store { shared, compactor, running: Mutex::new(Some(running)) })
     }
 
-    /// Does all background work that is due, and returns when it is done: full journal files are
-    /// sealed, retention takes what is old, what stays is compacted, a checkpoint is written, files are
-    /// given back. With [`StoreOptions::background`] this happens by itself.
+    /// Runs all due maintenance and blocks until it is done: sealing, retention, compaction,
+    /// checkpointing and file deletion. With [`StoreOptions::background`] this happens
+    /// automatically.
     ///
     /// # Errors
-    /// [`TendError`]: the disk refused. What was not finished is done by a later pass.
+    /// Returns [`MaintenanceError`] if a disk operation fails. A later pass retries the work.
     pub fn tend(&self) -> Result<(), TendError> {
         self.compactor.lock().pass()
     }
 
-    /// Seals the journal files that are full, as all are right after opening, so that another log can [inherit](Self::inherit) them.
+    /// Seals all full journal files, so that another log can [adopt](Self::adopt_segments) them.
+    /// Right after opening, every journal file counts as full.
     ///
     /// # Errors
-    /// [`TendError`]: the disk refused.
+    /// Returns [`MaintenanceError`] if a disk operation fails.
     pub fn seal(&self) -> Result<(), TendError> {
         self.compactor.lock().seal_all()
     }
 
-    /// Waits until the writer has nothing to do: everything sent before is written and answered,
-    /// and what follows from that is done too. For tests that want a fixed order of events.
+    /// Blocks until the writer has processed every queued command and is idle. For tests that need
+    /// a deterministic order of events.
     pub fn settle(&self) {
         self.shared.commands.wait_idle();
     }
 
-    /// Tells which topics the catalog has, after opening. Those that the log has nothing of go on
-    /// above every offset that they can have promised where a power loss may have taken them, and
-    /// are stopped where damage may have.
+    /// Registers the catalog's topics; call it after opening. A topic without any data in the log
+    /// may have lost it all. After a power loss it therefore resumes above any offset that it could
+    /// have acknowledged, and after damage of unknown extent it is stopped.
     pub fn adopt(&self, topics: impl IntoIterator<Item = TopicId>) {
         let Shared { tail_lost, unknown, .. } = &*self.shared;
         if !*tail_lost && unknown.is_none() {
@@ -141,8 +143,8 @@ impl Store {
         }
     }
 
-    /// Tells below which offset no new message of a topic may be, because an earlier log had those. To
-    /// be called after opening.
+    /// Sets the minimum offset for new messages of each topic, so that offsets of an earlier log
+    /// are not reused. Call it after opening.
     pub fn begin_at(&self, topics: impl IntoIterator<Item = (TopicId, Offset)>) {
         let mut known = self.shared.topics.write();
         for (id, first) in topics {
@@ -152,16 +154,16 @@ impl Store {
         }
     }
 
-    /// Where frames are missing that may have had progress of topics that are not stopped, if there
-    /// is such a place: messages that were finished come again.
+    /// Returns the location of journal damage that may have lost acks of topics that are still
+    /// usable, if there is any. The affected messages will be redelivered.
     pub fn lost_progress(&self) -> Option<String> {
         let place =
             |damage: &Damage| format!("byte {} of {}", damage.position, damage.file.display());
         self.shared.lost_progress.as_ref().map(place)
     }
 
-    /// The log of `topic` in its life `epoch`. Appends through handles of a lower epoch are
-    /// refused from now on. A topic that the log has nothing of is empty.
+    /// Returns a handle to topic `id` at `epoch`, and fences writes through handles with a lower
+    /// epoch. An unknown topic starts empty.
     pub fn topic(&self, id: TopicId, epoch: Epoch) -> TopicLog {
         let known = self.shared.topics.read().get(&id).cloned();
         let topic = known.unwrap_or_else(|| {
@@ -174,30 +176,30 @@ impl Store {
         TopicLog { shared: Arc::clone(&self.shared), topic, epoch }
     }
 
-    /// Whether anything was written of a topic, and is not forgotten.
+    /// Returns whether the log has data of topic `id` and the topic has not been deleted.
     pub fn has(&self, id: TopicId) -> bool {
         self.shared.topics.read().get(&id).is_some_and(|topic| topic.state.lock().recorded)
     }
 
-    /// Ends a topic that was deleted: its handles answer with errors, and its messages go with the files
-    /// that have them. An unknown topic is no error.
+    /// Deletes a topic: its handles return errors, and maintenance reclaims its messages. Does
+    /// nothing for an unknown topic.
     pub fn forget_topic(&self, id: TopicId) {
         let Some(topic) = self.shared.topics.write().remove(&id) else { return };
         if self.shared.release(&topic) {
-            // A closed store says nothing more in its journal; the next start asks the catalog.
+            // If the log is closed, no tombstone is written; the next start consults the catalog.
             let _ = self.shared.commands.push_always(Command::Forget(topic));
             self.shared.wake.set();
         }
     }
 
-    /// Keeps only the topics that `lives` says still exist. To be called after opening, when the
-    /// catalog is known: a topic may have been deleted just before a crash. Logs what damage has
-    /// stopped of the rest.
+    /// Deletes every topic for which `exists` returns false, and logs the damage of the remaining
+    /// ones. Call it after opening, because a crash may have interrupted a topic's deletion.
     pub fn retain(&self, lives: &dyn Fn(TopicId) -> bool) {
         if let Some(place) = self.lost_progress() {
             tracing::warn!(
                 place,
-                "frames are missing in the journal; what any topic's subscriptions had finished may come again"
+                "frames are missing from the journal; acknowledged messages of any topic may \
+                 be redelivered"
             );
         }
         self.shared.topics.write().retain(|id, topic| {
@@ -212,20 +214,19 @@ impl Store {
         self.shared.wake.set();
     }
 
-    /// Begins to cut the journal for another machine. From now on journal files stay until what they have is
-    /// [shipped](Cutter::shipped), or the answer is dropped.
+    /// Starts reading the journal for upload to the object store. Journal files are held until they
+    /// are [uploaded](WalReader::mark_uploaded) or the reader is dropped.
     pub fn cutter(&self) -> Cutter {
         Cutter::new(Arc::clone(&self.shared))
     }
 
-    /// Begins to cut the journal for a write buffer: from the frame of this log sequence number on, or the oldest that
-    /// there is. Nothing stays for that.
+    /// Starts reading the journal for the write buffer, at log sequence number `from` or the oldest
+    /// available frame. This reader holds no journal files.
     pub fn buffer_cutter(&self, from: u64) -> Cutter {
         Cutter::buffering(Arc::clone(&self.shared), from)
     }
 
-    /// Answers once everything that was written so far can be restored from the shared store, as a write of a topic with
-    /// persistence `tier` is answered.
+    /// Calls `done` once everything written so far can be restored from the object store.
     pub fn when_shipped(&self, done: impl FnOnce(Result<(), AppendError>) + Send + 'static) {
         match self.shared.settled.load(Acquire).checked_sub(1) {
             Some(last) => self.shared.waits.store.push(last, Box::new(done)),
@@ -233,22 +234,24 @@ impl Store {
         }
     }
 
-    /// Bytes that were written to the journal since it was opened.
+    /// Returns the bytes written to the journal since the log was opened.
     pub fn bytes_journaled(&self) -> u64 {
         self.shared.counters.bytes.load(Relaxed)
     }
 
-    /// Takes what this log has beside its journal, for another machine.
+    /// Returns a handle for taking snapshots of the checkpoint and sealed segments, for upload.
     pub fn bases(&self) -> Bases {
         Bases(Arc::clone(&self.compactor))
     }
 
-    /// Has topics that are empty here begin with the sealed files that they have in `former`; each is given as it is there, and
-    /// here. `bring` is given the files in the same way, and puts each at its path here, durably. What follows on them is to
-    /// be [copied](TopicLog::copy).
+    /// Makes empty topics of this log start with their sealed segments from the log `former`. Each
+    /// pair in `topics` is (topic in `former`, topic here). `transfer` receives (source, target)
+    /// pairs of files and must durably create each target. The caller then
+    /// [exports](TopicLog::export_messages) and imports the unsealed messages.
     ///
     /// # Errors
-    /// [`TendError`]: a disk refused, or `bring` did. The topics are to be begun anew then.
+    /// Returns [`MaintenanceError`] if a disk operation or `transfer` fails. The caller must then
+    /// delete the topics here and start over.
     pub fn inherit(
         &self,
         former: &Store,
@@ -259,26 +262,26 @@ impl Store {
         self.compactor.lock().inherit(&former.compactor.lock(), &topics, bring)
     }
 
-    /// Makes everything durable that was written so far; the log sequence number of the next frame.
+    /// Syncs everything written so far and returns the next log sequence number.
     ///
     /// # Errors
-    /// [`TendError`]: the disk refused.
+    /// Returns [`MaintenanceError`] if the sync fails.
     pub fn sync(&self) -> Result<u64, TendError> {
         flush(&self.shared)
     }
 
-    /// Has these hold from now on.
+    /// Applies new run-time settings.
     pub fn tune(&self, tuning: Tuning) {
         self.shared.tuned.set(&self.shared.options, tuning);
         self.shared.wake.set();
     }
 
-    /// Has the journal go on in a new file, unless the present one is empty.
+    /// Asks the writer to start a new journal file, unless the current one is empty.
     pub fn rotate(&self) {
         drop(self.shared.commands.push_always(Command::Roll));
     }
 
-    /// Counts and sizes.
+    /// Returns the log's current statistics.
     pub fn stats(&self) -> StoreStats {
         let Shared { topics, commands, files, counters, .. } = &*self.shared;
         let (queued, queued_bytes) = commands.load();
@@ -316,17 +319,17 @@ impl Store {
         }
     }
 
-    /// Refuses new work, finishes what is waiting, makes it all durable and gives up the
-    /// directory. Handles answer with errors from now on; closing again does nothing.
+    /// Closes the log: rejects new requests, completes queued ones, syncs the journal and releases
+    /// the directory lock. Afterwards topic handles return errors. Idempotent.
     ///
     /// # Errors
-    /// [`CloseError`] when the last sync failed.
+    /// Returns [`CloseError`] if the final sync failed.
     pub fn close(&self) -> Result<(), CloseError> {
         let running = self.running.lock().take();
         let Some(Running { compactor, writer, readers, lock }) = running else { return Ok(()) };
         self.shared.wake.close();
         if compactor.is_some_and(|compactor| compactor.join().is_err()) {
-            tracing::error!("the thread that compacts the log panicked");
+            tracing::error!("the log's maintenance thread panicked");
         }
         self.shared.commands.close();
         self.shared.reads.close();
@@ -337,7 +340,7 @@ impl Store {
         });
         for reader in readers {
             if reader.join().is_err() {
-                tracing::error!("a reader of the log panicked");
+                tracing::error!("a reader thread of the log panicked");
             }
         }
         drop(lock);
@@ -362,7 +365,7 @@ fn start(
     let tend = move || {
         while common.wake.wait(Compactor::patience(&common)) {
             if let Err(error) = compactor.lock().round() {
-                tracing::warn!(%error, "background work on the log stopped");
+                tracing::warn!(%error, "log maintenance failed; will retry");
             }
         }
     };
@@ -374,7 +377,7 @@ fn start(
 impl Drop for Store {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::error!(%error, "closed the journal");
+            tracing::error!(%error, "failed to close the log cleanly");
         }
     }
 }

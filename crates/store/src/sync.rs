@@ -1,6 +1,4 @@
-//! What the threads around a queue meet at: a lock and a bell.
-//!
-//! They come from here so that a test can put others in their place, whose threads a scheduler
-//! switches between (`tests/queue.rs`).
+//! The mutex and condition variable of the work queue. They are imported from here so that
+//! `tests/queue.rs` can substitute versions with a controlled scheduler.
 
 pub(crate) use parking_lot::{Condvar, Mutex};

@@ -1,8 +1,8 @@
-//! What the store knows of one topic: where its batches are, which of them are in memory, and how
-//! far its subscriptions have come.
+//! The in-memory state of one topic: the locations of its batches, its cached batches and its
+//! subscriptions' progress.
 //!
-//! Law: `next` counts only what was acknowledged as its mode says, so a reader that stays below
-//! it never sees a message that a failed write takes back.
+//! Invariant: `committed_end` covers only completed writes, so a reader never sees a message that a
+//! failed write rolls back.
 
 use crate::error::Damage;
 use crate::format::batch::RecordBatch;
@@ -23,117 +23,117 @@ pub(crate) mod cache;
 pub(crate) mod copied;
 pub(crate) mod read_batch;
 
-/// Most messages, of all topics together, that are acknowledged and not yet synced: the writer
-/// syncs before there are more. So after a power loss no topic can have promised an offset this
-/// far above what is left of it.
+/// Maximum number of acknowledged but unsynced messages across all topics; the writer syncs before
+/// exceeding it. After a power loss, a topic that skips this many offsets therefore cannot reuse an
+/// acknowledged one.
 pub(crate) const PROMISED_MAX: u64 = 1 << 20;
 
-/// Most gaps of a topic that are remembered.
+/// Maximum number of offset gaps that are remembered per topic.
 const GAPS_MAX: usize = 1000;
 
-/// A batch that is still in memory.
+/// A recent batch held in the tail cache.
 #[derive(Debug)]
 pub(crate) struct CachedBatch {
-    /// First offset.
+    /// Offset of the batch's first message.
     pub first: u64,
-    /// The messages.
     pub batch: RecordBatch,
 }
 
-/// One topic; shared by its handles, the writer and the reader.
+/// One topic of the log, shared by its handles and the log's threads.
 #[derive(Debug)]
 pub(crate) struct Topic {
-    /// Its id.
     pub id: TopicId,
-    /// Everything that changes.
     pub state: Mutex<TopicState>,
 }
 
-/// The changing part of a [`Topic`].
+/// The mutable state of a [`Topic`].
 #[derive(Debug, Default)]
 pub(crate) struct TopicState {
-    /// Highest epoch seen.
+    /// Highest topic epoch seen; writes with a lower one are fenced.
     pub epoch: u32,
     /// One past the last offset that readers may see.
     pub committed_end: u64,
-    /// One past the last offset of the group being written; equal to `next` between groups.
+    /// One past the last offset assigned in the current group commit; equal to `committed_end`
+    /// between groups.
     pub written_end: u64,
-    /// No new message gets an offset below this: offsets promised but lost.
+    /// Lowest offset that a new message may get. Keeps offsets that were acknowledged and then lost
+    /// from being reused.
     pub offset_min: u64,
     /// Time of the last frame, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// A power loss may have taken messages whose offsets were promised.
+    /// Whether a power loss may have erased acknowledged messages at the end of the topic.
     pub tail_lost: bool,
-    /// Whether the topic's last messages were acknowledged after a sync only.
+    /// Whether the topic's last messages were acknowledged only after an fsync.
     pub synced_mode: bool,
-    /// What sealed files have of it, by offset. What no extent has below [`sealed`](Self::sealed) is
-    /// gone.
+    /// The topic's extents in sealed segments, in offset order. Offsets below
+    /// [`sealed`](Self::sealed) that no extent covers have been deleted.
     pub extents: VecDeque<Extent>,
-    /// One past the last offset that is no matter of the journal any more.
+    /// One past the last offset that has left the unsealed journal.
     pub sealed: u64,
-    /// All batches in journal files that are not sealed, by offset: none of them below `sealed`.
+    /// The locations of the topic's batches in unsealed journal files, in offset order; all at or
+    /// above `sealed`.
     pub index: VecDeque<Batch>,
-    /// Offsets that were promised and never written, from the first to one past the last.
+    /// Half-open offset ranges that were skipped and will never hold messages.
     pub gaps: VecDeque<(u64, u64)>,
-    /// Whose frames have its messages, where it is a branch.
+    /// The ancestors whose frames this topic shares, if it is a branch.
     pub lineage: Lineage,
-    /// The last batches, as far as memory allows.
+    /// The most recent batches, as many as the tail cache holds.
     pub cached: VecDeque<CachedBatch>,
-    /// Subscriptions that have recorded something.
+    /// The recorded progress of each subscription.
     pub progress: SmallMap<SubscriptionId, Tracked>,
-    /// Producers that number their messages.
+    /// The sequence numbers of idempotent producers.
     pub sequences: Sequences,
-    /// What has to have a write before it is answered.
+    /// Where a write must be stored before it is acknowledged.
     pub persistence: Persistence,
-    /// What the topic keeps; nothing goes before this is known.
+    /// The retention policy. Nothing is deleted until it is set.
     pub retention: Option<Retention>,
-    /// Subscriptions that there are, and where they began; nothing goes before this is known.
+    /// The current subscriptions and their start offsets. Nothing is deleted until they are set.
     pub subscriptions: Option<SmallMap<SubscriptionId, Offset>>,
-    /// Whether the journal or a checkpoint has anything of the topic.
+    /// Whether the journal or a checkpoint has any data of the topic.
     pub recorded: bool,
-    /// What stopped the topic, if anything did.
+    /// The damage that stopped the topic, if any.
     pub damage: Option<Damage>,
-    /// Deleted in the catalog.
+    /// Whether the topic was deleted in the catalog.
     pub deleted: bool,
 }
 
 impl Topic {
-    /// A topic in state `state`.
     pub(crate) fn new(id: TopicId, state: TopicState) -> Topic {
         Topic { id, state: Mutex::new(state) }
     }
 
-    /// Whether writes to it are answered only once the shared store has them.
+    /// Returns whether writes to the topic are acknowledged only after upload to the object store.
     pub(crate) fn waits(&self) -> bool {
         self.state.lock().persistence == Persistence::Tier
     }
 
-    /// Whose frames have its messages.
+    /// Returns the topic's id together with its branch lineage.
     pub(crate) fn whose(&self) -> Whose {
         Whose { topic: self.id, lineage: self.state.lock().lineage.clone() }
     }
 }
 
 impl TopicState {
-    /// First readable offset.
+    /// Returns the first readable offset.
     pub(crate) fn start(&self) -> u64 {
         let extent = self.extents.front().map(|extent| extent.base);
         let first = extent.or_else(|| self.index.front().map(|batch| batch.first));
         first.unwrap_or(self.committed_end).max(self.purged()).min(self.committed_end)
     }
 
-    /// The first offset that nobody has purged.
+    /// Returns the offset below which the topic has been purged.
     pub(crate) fn purged(&self) -> u64 {
         let tracked = self.progress.get(&SubscriptionId::PURGED);
         tracked.map_or(0, |tracked| tracked.progress.cursor().0)
     }
 
-    /// Frames of the topic below this log sequence number are of an earlier stay in this log.
+    /// Returns the log sequence number at which the topic adopted its segments, or 0. Earlier
+    /// frames of the topic are from a previous time on this broker.
     pub(crate) fn inherited_at(&self) -> u64 {
         self.progress.get(&SubscriptionId::INHERITED).map_or(0, |it| it.progress.cursor().0)
     }
 
-    /// Remembers that nothing was written from offset `first` to `end`.
+    /// Records that the offsets `first..end` were skipped and hold no messages.
     pub(crate) fn leave_gap(&mut self, first: u64, end: u64) {
         if first < end {
             self.gaps.push_back((first, end));
@@ -144,8 +144,8 @@ impl TopicState {
         }
     }
 
-    /// Journal file `file` is sealed, and all before it: what it has of the topic is `extent`, if that is
-    /// kept.
+    /// Drops the index entries of journal files up to `file`, which is now sealed, and adds
+    /// `extent` if retention kept it.
     pub(crate) fn seal(&mut self, file: u64, extent: Option<Extent>) {
         if self.deleted {
             return;
@@ -156,18 +156,19 @@ impl TopicState {
             self.index.shrink_to_fit();
         }
         self.extents.extend(extent);
-        // Behind the last message may be some that were damaged.
+        // With an empty index, also cover offsets after the last batch that were lost to damage.
         self.sealed = if self.index.is_empty() { self.committed_end } else { end.max(self.sealed) };
     }
 
-    /// What there is to say of it; `None` when nothing of it was ever recorded.
+    /// Returns the topic's metadata for a checkpoint, or `None` if the topic is deleted or has no
+    /// data.
     pub(crate) fn point(&self) -> Option<TopicPoint> {
         if !self.recorded || self.deleted {
             return None;
         }
         let lives = |id: &SubscriptionId| {
             let known = self.subscriptions.as_ref();
-            // The reserved numbers are the broker's own, and in no catalog.
+            // Reserved subscription ids are internal to the broker and not in the catalog.
             id.is_reserved() || known.is_none_or(|known| known.contains_key(id))
         };
         let progress = self.progress.iter().filter(|(id, _)| lives(id));
@@ -191,7 +192,7 @@ impl TopicState {
         })
     }
 
-    /// The state that `point` tells, before the journal is read.
+    /// Builds the topic's state from its checkpointed metadata, before journal replay.
     pub(crate) fn restore(point: TopicPoint) -> TopicState {
         TopicState {
             epoch: point.epoch,
@@ -212,7 +213,8 @@ impl TopicState {
         }
     }
 
-    /// What a topic that begins with this one's messages in another log has to know beside them.
+    /// Returns the metadata that another log needs to continue this topic after importing its
+    /// messages.
     pub(crate) fn to_go_on_from(&self) -> TopicPoint {
         let mut known = self.point().unwrap_or_default();
         known.progress.retain(|(id, _)| *id != SubscriptionId::INHERITED);
@@ -227,7 +229,7 @@ impl TopicState {
         }
     }
 
-    /// Goes on from there, with the messages that it has by now.
+    /// Applies metadata imported from another log, after the topic's messages have been imported.
     pub(crate) fn go_on_from(&mut self, point: TopicPoint) {
         self.recorded = true;
         self.leave_gap(self.committed_end, point.sealed);
@@ -243,23 +245,24 @@ impl TopicState {
         self.sequences = point.sequences;
     }
 
-    /// First offset that the next message may get: above everything that was promised.
+    /// Returns the offset for the next message. After a power loss it skips every offset that may
+    /// have been acknowledged.
     pub(crate) fn next_free(&self, synced_mode: bool) -> u64 {
         let free = self.written_end.max(self.offset_min);
-        // Nothing is promised before its sync where everything waits for one.
+        // If every write waits for its fsync, no acknowledged offset can have been lost.
         let promised =
             self.tail_lost && !(synced_mode && (self.synced_mode || self.committed_end == 0));
         if promised { free.saturating_add(PROMISED_MAX) } else { free }
     }
 
-    /// Takes a recorded step.
+    /// Applies one subscription progress record.
     pub(crate) fn apply(&mut self, record: &ProgressRecord) {
         let tracked = self.progress.get_or_insert_with(record.subscription, Tracked::default);
         tracked.anchored |= matches!(record.step, Step::Moved { .. });
         tracked.progress.apply(&record.step);
     }
 
-    /// How far `subscription`, which began at `start`, has come.
+    /// Returns the progress of subscription `id`, which started at offset `start`.
     pub(crate) fn subscription(&self, id: SubscriptionId, start: Offset) -> Progress {
         let tracked = self.progress.get(&id);
         let mut progress = match tracked {
@@ -267,18 +270,18 @@ impl TopicState {
             None => Progress::at(start),
         };
         if tracked.is_some_and(|tracked| !tracked.anchored) {
-            // Finishing is a union of ranges, so this is the same as having begun at `start`.
+            // Acks form a union of ranges, so this is equivalent to having started at `start`.
             progress.apply(&Step::Finished { first: Offset(0), end: start });
         }
-        // What no message has is no backlog.
+        // Skipped offsets do not count as backlog.
         for (first, end) in &self.gaps {
             progress.apply(&Step::Finished { first: Offset(*first), end: Offset(*end) });
         }
         progress
     }
 
-    /// Raises the floor to what subscriptions have finished: a cursor must never sit ahead of
-    /// messages that are still to come.
+    /// Raises `offset_min` above every acknowledged offset, so that no new message is placed behind
+    /// a cursor.
     pub(crate) fn raise_offset_min(&mut self) {
         for (_, tracked) in self.progress.iter().filter(|(id, _)| **id != SubscriptionId::INHERITED)
         {
@@ -288,13 +291,13 @@ impl TopicState {
         }
     }
 
-    /// The first offset in the journal with a time of `time` or later.
+    /// Returns the first offset in the unsealed journal whose timestamp is `time` or later.
     pub(crate) fn offset_at(&self, time: u64) -> u64 {
         let at = self.index.partition_point(|batch| batch.time < time);
         self.index.get(at).map_or(self.committed_end, |batch| batch.first)
     }
 
-    /// The answer to a read if memory has it: at the tail, or within the cached batches.
+    /// Serves a read from the tail cache. Returns `None` if it needs the disk.
     pub(crate) fn read_cached(&self, from: u64, limit: ReadLimit) -> Option<ReadBatch> {
         if from >= self.committed_end {
             return Some(ReadBatch::begin(from));
@@ -316,8 +319,8 @@ impl TopicState {
         Some(answer)
     }
 
-    /// Where what can be read from `from` on begins: at `from` or below it within a batch or an extent,
-    /// or above it.
+    /// Returns the first offset of the extent or batch that contains `from`, or else of the next
+    /// one.
     fn first_at(&self, from: u64) -> Option<u64> {
         let at = point_from_back(&self.extents, |extent| extent.end <= from);
         let extent = self.extents.get(at).map(|extent| extent.base);
@@ -327,8 +330,8 @@ impl TopicState {
         })
     }
 
-    /// What to read from the disk for a read of `from`; `None` when there is nothing. What follows is for
-    /// the next read.
+    /// Returns the range of one file that a disk read from offset `from` should start with, or
+    /// `None` if no messages remain.
     pub(crate) fn plan_read(&self, from: u64, limit: ReadLimit) -> Option<Stretch> {
         let at = self.extents.partition_point(|extent| extent.end <= from);
         if let Some(extent) = self.extents.get(at) {
@@ -349,8 +352,8 @@ impl TopicState {
     }
 }
 
-/// As [`VecDeque::partition_point`], with a look at the end first: most readers are there, and with many topics each step
-/// of a search waits for memory.
+/// Works like [`VecDeque::partition_point`], but checks the last items first. Most readers are at
+/// the tail, and with many topics each step of a binary search is a cache miss.
 fn point_from_back<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) -> usize {
     match items.iter().rev().take(4).position(&is_before) {
         Some(behind) => items.len() - behind,
@@ -358,11 +361,10 @@ fn point_from_back<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) -> us
     }
 }
 
-/// Where a read finds its bytes.
+/// The part of one file that a disk read covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stretch {
-    /// What of a file is read.
     pub extent: Extent,
-    /// Where in it, if it is in a journal file that is not sealed.
+    /// The in-memory index of the range, if it is in an unsealed journal file.
     pub index: Option<Vec<IndexEntry>>,
 }

@@ -124,6 +124,9 @@ impl Drop for Base {
 
 impl fmt::Debug for Base {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LogSnapshot").field("lsn", &self.lsn).field("files", &self.files.len()).finish()
+        f.debug_struct("LogSnapshot")
+            .field("lsn", &self.lsn)
+            .field("files", &self.files.len())
+            .finish()
     }
 }

@@ -81,7 +81,9 @@ impl Compactor {
         let Shared { disk, options, spares, .. } = &*self.shared;
         match disk.sync_dir(&options.dir) {
             Ok(()) => spares.lock().extend(spared),
-            Err(error) => tracing::warn!(%error, "failed to sync the log directory; not recycling these journal files"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to sync the log directory; not recycling these journal files")
+            }
         }
     }
 }

@@ -81,7 +81,10 @@ fn what(file: &dyn DiskFile, path: &Path, dir: &Path) -> io::Result<String> {
         return Ok("spare file for reuse as a journal file; holds no data".into());
     }
     if path == journal_new_path(dir) {
-        return Ok("journal file under its temporary name; replayed only if the machine has not rebooted".into());
+        return Ok(
+            "journal file under its temporary name; replayed only if the machine has not rebooted"
+                .into(),
+        );
     }
     if name.ends_with(".new") || name.ends_with(".copy") {
         return Ok("incomplete temporary file; its data is in other files".into());
@@ -157,7 +160,8 @@ pub(crate) fn odd_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<Problem>, Ope
             path,
             position: Some(0),
             what: what.into(),
-            means: "no data is affected while the other copy is valid; a repair rewrites this one".into(),
+            means: "no data is affected while the other copy is valid; a repair rewrites this one"
+                .into(),
             lost: Vec::new(),
             is_damage: true,
         });

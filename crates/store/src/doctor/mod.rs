@@ -224,7 +224,10 @@ fn path_of(error: &OpenError, dir: &Path) -> PathBuf {
         | OpenError::Version { path, .. }
         | OpenError::Checkpoint { path, .. }
         | OpenError::Misnamed { path, .. } => path.clone(),
-        #[allow(unreachable_patterns, reason = "future error variants are attributed to the directory")]
+        #[allow(
+            unreachable_patterns,
+            reason = "future error variants are attributed to the directory"
+        )]
         _ => dir.to_path_buf(),
     }
 }
@@ -262,7 +265,8 @@ fn problem(path: &Path, topic: TopicId, flaw: Flaw) -> Problem {
         (format!("no messages of topic {topic} are lost because of this"), Vec::new())
     } else {
         let Range { start: first, end } = lost;
-        let means = format!("these messages of topic {topic} are unreadable; a repair keeps the others");
+        let means =
+            format!("these messages of topic {topic} are unreadable; a repair keeps the others");
         (means, vec![Lost { topic, first, end }])
     };
     damage(path.to_path_buf(), Some(position), what.to_owned(), means, lost)

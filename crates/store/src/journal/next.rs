@@ -102,7 +102,9 @@ impl Next {
             match Blank::make_early(&common, 0, &temporary) {
                 Ok(blank) => *slot.lock() = Some(blank),
                 // Creation is retried, and any error reported, when the file is needed.
-                Err(error) => tracing::debug!(%error, "failed to create the next journal file in advance"),
+                Err(error) => {
+                    tracing::debug!(%error, "failed to create the next journal file in advance")
+                }
             }
             Ok(())
         });

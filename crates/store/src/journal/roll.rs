@@ -94,7 +94,10 @@ impl Journal {
     }
 
     pub(super) fn install(&mut self, active: Active) {
-        debug_assert!(!self.unsafe_frames, "frames from a failed sync must be rewritten before a new file is installed");
+        debug_assert!(
+            !self.unsafe_frames,
+            "frames from a failed sync must be rewritten before a new file is installed"
+        );
         let sequence = active.sequence;
         self.next_sequence = sequence.saturating_add(1);
         self.shared.counters.begun.fetch_add(1, Relaxed);

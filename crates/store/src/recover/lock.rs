@@ -13,7 +13,8 @@ pub(crate) const LOCK_FILE: &str = "LOCK";
 
 /// Guard for the exclusive lock on a log directory.
 pub(crate) struct DirLock(
-    #[expect(dead_code, reason = "the lock is held until this field is dropped")] Box<dyn Send + Sync>,
+    #[expect(dead_code, reason = "the lock is held until this field is dropped")]
+    Box<dyn Send + Sync>,
 );
 
 impl DirLock {

@@ -91,7 +91,11 @@ impl OpenExtent {
             None if extent.index == 0 => whole,
             None => read_index(&*file, &extent)?.unwrap_or_else(|| {
                 let lost = extent.base..extent.base;
-                flaw = Some(Flaw { position: extent.index, what: "the segment index is damaged", lost });
+                flaw = Some(Flaw {
+                    position: extent.index,
+                    what: "the segment index is damaged",
+                    lost,
+                });
                 is_bare = true;
                 whole
             }),

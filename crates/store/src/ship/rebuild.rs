@@ -1,6 +1,5 @@
-//! A log's directory, made of what was shipped of another.
-//!
-//! Law: what is written here was whole when it came, and follows frame by frame on what was there; nothing else is taken.
+//! Rebuilds a log directory from an uploaded checkpoint and the WAL chunks that follow it. Only
+//! frames with valid checksums and consecutive log sequence numbers are accepted.
 
 use crate::compact::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OsDisk, ScratchDisk};
@@ -12,35 +11,36 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes at which the next journal file is begun. Those of a scratch log may go to a shared store, and small ones go side by side.
+/// Size in bytes at which a rebuild starts the next journal file. Scratch logs use smaller files,
+/// which can be uploaded in parallel.
 const FILE_LEN: u64 = 64 << 20;
 const SCRATCH_FILE_LEN: u64 = 8 << 20;
-/// Bytes that are gathered for one write.
+/// Bytes to buffer per write.
 const WRITE_LEN: usize = 256 << 10;
 
-/// What came that cannot be gone on from.
+/// An error from rebuilding a log from remote storage.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// It is no checkpoint of this version.
-    #[error("the checkpoint is damaged, or of another version of Danube")]
+    /// The checkpoint is corrupt or has an unsupported format version.
+    #[error("the checkpoint is damaged or was written by another version of Danube")]
     Checkpoint,
-    /// It is no cut, or not whole.
-    #[error("what was shipped is damaged at byte {0}")]
+    /// A WAL chunk is corrupt or truncated at this byte offset.
+    #[error("an uploaded WAL chunk is damaged at byte {0}")]
     Damaged(usize),
-    /// Frames are missing before it.
-    #[error("frames {expected} to {found} of the log were never shipped")]
+    /// There is a gap in the log sequence numbers before a WAL chunk.
+    #[error("the uploaded log has a gap: expected frame {expected}, found frame {found}")]
     Missing {
-        /// The first one that is missing.
+        /// The first missing log sequence number.
         expected: u64,
-        /// The first one that is there again.
+        /// The first log sequence number after the gap.
         found: u64,
     },
-    /// The disk refuses.
+    /// A local disk operation failed.
     #[error("{0}")]
     Disk(#[from] OpenError),
 }
 
-/// A directory that is being written.
+/// Writes a new log directory from a checkpoint and a sequence of WAL chunks.
 pub struct Rebuild {
     disk: &'static dyn Disk,
     file_len: u64,
@@ -48,19 +48,21 @@ pub struct Rebuild {
     checkpoint: Checkpoint,
     tip: Tip,
     incarnation: u32,
-    /// Number of the next journal file.
+    /// Sequence number of the next journal file.
     next: u64,
-    /// The one that is written, and its bytes.
+    /// The journal file that is being written: path, handle and length.
     file: Option<(PathBuf, Arc<dyn DiskFile>, u64)>,
-    /// What comes behind those.
+    /// Bytes that are not yet written to that file.
     gathered: Vec<u8>,
 }
 
 impl Rebuild {
-    /// Begins in `dir`, which is empty, with the checkpoint of a [`Base`](crate::Base).
+    /// Starts rebuilding in the empty directory `dir` from the checkpoint of a
+    /// [`LogSnapshot`](crate::LogSnapshot).
     ///
     /// # Errors
-    /// [`RebuildError::Checkpoint`], or [`RebuildError::Disk`].
+    /// Returns [`RebuildError::Checkpoint`] if the checkpoint is invalid, or
+    /// [`RebuildError::Disk`].
     pub fn begin(dir: &Path, checkpoint: &[u8]) -> Result<Rebuild, RebuildError> {
         let checkpoint = checkpoint::decode(checkpoint).and_then(|(_, content)| content);
         let checkpoint = checkpoint.ok_or(RebuildError::Checkpoint)?;
@@ -78,26 +80,27 @@ impl Rebuild {
         })
     }
 
-    /// For a log that no crash has to leave whole: it is written to the [`ScratchDisk`].
+    /// Makes the rebuild skip all syncs, for a temporary log that need not survive a crash.
     #[must_use]
     pub fn as_scratch(self) -> Rebuild {
         Rebuild { disk: &ScratchDisk, file_len: SCRATCH_FILE_LEN, ..self }
     }
 
-    /// Log sequence number of the frame that comes next.
+    /// Returns the log sequence number of the next expected frame.
     pub fn next(&self) -> u64 {
         self.tip.lsn
     }
 
-    /// Where file `number` of the checkpoint belongs.
+    /// Returns the path at which the caller must put segment `number` of the checkpoint.
     pub fn path(&self, number: u64) -> PathBuf {
         file_path(&self.dir, number)
     }
 
-    /// Adds a cut. What is there already is passed over.
+    /// Appends the frames of a WAL chunk, skipping those that are already present.
     ///
     /// # Errors
-    /// See [`RebuildError`]; frames before the fault are there.
+    /// Returns [`RebuildError`] for a corrupt chunk, a gap or a disk failure. The frames before the
+    /// error are kept.
     pub fn take(&mut self, cut: &[u8]) -> Result<(), RebuildError> {
         let header = cut.first_chunk().and_then(FileHeader::decode);
         let header = header.filter(|header| header.version == FORMAT_VERSION);
@@ -132,10 +135,11 @@ impl Rebuild {
         Ok(())
     }
 
-    /// Makes it all durable, the checkpoint last; the latest process start that wrote any of it.
+    /// Syncs the journal files and then writes the checkpoint. Returns the highest incarnation that
+    /// wrote any part of the log.
     ///
     /// # Errors
-    /// [`RebuildError::Disk`].
+    /// Returns [`RebuildError::Disk`] if a write fails.
     pub fn finish(mut self) -> Result<Incarnation, RebuildError> {
         self.close()?;
         let failed =
@@ -144,7 +148,8 @@ impl Rebuild {
         Ok(Incarnation(self.incarnation))
     }
 
-    /// The number of the journal file that takes the next frames.
+    /// Returns the number of the journal file for the next frames, starting a new file if
+    /// necessary.
     fn file(&mut self, cut: &FileHeader) -> Result<u64, RebuildError> {
         if self.file.as_ref().is_some_and(|(.., len)| *len >= self.file_len) {
             self.close()?;

@@ -1,4 +1,4 @@
-//! Making a branch of a topic.
+//! Creates a branch: a zero-copy fork of a topic.
 
 use super::Store;
 use super::topic_log::TopicLog;
@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::mpsc;
 
 impl Store {
-    /// Has `branch`, of which the log has nothing, begin with what `source` has below `end`, or less where that has
-    /// less. No message is copied:
-    /// both have them, and go on alone. One that was branched before stays as it is. Waits for the disk, and for
-    /// background work that is under way.
+    /// Starts the empty topic `branch` with the messages of `source` below offset `end`, which is
+    /// capped at the source's end. No message is copied, and the two topics are independent
+    /// afterwards. Does nothing if `branch` already has data. Blocks for the fsync and for any
+    /// running maintenance.
     ///
-    /// `done` is called once; where writes of `branch` are answered only once another machine has them, so is this.
+    /// `done` is called once, when the branch has reached the persistence level of its topic.
     pub fn branch(
         &self,
         source: &TopicLog,
@@ -29,7 +29,7 @@ impl Store {
         if is_there {
             return done(Ok(()));
         }
-        // A recovery takes what the source has not by then for lost.
+        // Recovery would report offsets beyond the source's end as lost.
         let end = end.min(source.bounds().next);
         let (tell, answer) = mpsc::sync_channel(1);
         let work = Work::Branch {
@@ -41,9 +41,9 @@ impl Store {
         let (topic, epoch, sync) =
             (Arc::clone(&branch.topic), branch.epoch, WalSyncMode::FsyncBatch);
         let write = Command::Write(Write { topic, epoch, sync, work, answer: Default::default() });
-        // Until the branch has its files, none of them may go.
+        // Block maintenance, so that no shared file is deleted before the branch references it.
         let compactor = self.compactor.lock();
-        // A queue that nobody works off any more gives it back, and it goes.
+        // If the writer has exited, the command is dropped and `recv` fails.
         drop(self.shared.commands.push_always(write));
         let written = answer.recv().unwrap_or(Err(AppendError::Closed));
         drop(compactor);

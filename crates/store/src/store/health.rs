@@ -1,4 +1,4 @@
-//! What a store tells of its disk, and how it finds out that a failure is over.
+//! Reports the health of the log's disk, and probes for recovery after a failure.
 
 use super::Store;
 use crate::shared::Command;
@@ -7,41 +7,43 @@ use std::io::IoSlice;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Store {
-    /// What is wrong, if nothing can be written.
+    /// Returns the current failure if the log cannot write at all.
     pub fn failing(&self) -> Option<Failing> {
         if self.shared.commands.is_closed() {
-            let why = "the log has ended; start the broker again".to_owned();
+            let why = "the log is closed or its writer has stopped; restart the broker".to_owned();
             return Some(Failing { since: self.shared.options.clock.wall(), why });
         }
         self.shared.health.failing.lock().clone()
     }
 
-    /// Calls `done`, or drops it, once the disk has answered for everything that was written so far, well or not.
+    /// Calls `done` once a sync of everything written so far has succeeded or failed. Drops it
+    /// uncalled if the writer has exited.
     pub fn when_synced(&self, done: impl FnOnce() + Send + 'static) {
         drop(self.shared.commands.push_always(Command::Sync(Box::new(|_| done()))));
     }
 
-    /// Whether the disk is so full that only what is small is taken.
+    /// Returns whether the disk is so full that only small messages and acks are accepted.
     pub fn is_full(&self) -> bool {
         self.shared.disk_full.load(Relaxed)
     }
 
-    /// How often a write has found no room. A disk counts as full until something large fits, however long
-    /// nobody tries: this tells whether it still is.
+    /// Returns how often a write has failed for lack of disk space. [`is_full`](Self::is_full)
+    /// stays set until a large append succeeds, so watch this counter to see whether writes are
+    /// still being rejected.
     pub fn refusals(&self) -> u64 {
         self.shared.health.refusals.load(Relaxed)
     }
 
-    /// Where nothing could be written, tries whether that is over: else a broker that is sent no
-    /// more messages because of it would never know. Takes as long as the disk does; returns at once
-    /// while somebody else is at it.
+    /// If the disk is failing, writes and syncs a small test file and clears the failure on
+    /// success. Without this, a broker that gets no traffic because it is unhealthy would never
+    /// recover. Blocks on the disk, but returns at once if another probe is running.
     pub fn probe(&self) {
         let Some(_alone) = self.shared.health.probing.try_lock() else { return };
         if self.shared.health.failing.lock().is_none() {
             return;
         }
         let (disk, path) = (&self.shared.disk, self.shared.options.dir.join("probe.new"));
-        // One that a crash left there.
+        // A crash may have left the file behind.
         let _ = disk.remove(&path);
         let written = disk.create(&path).and_then(|file| {
             file.write_at(0, &mut [IoSlice::new(b"danube")])?;

@@ -1,4 +1,4 @@
-//! From what recovery found to what a store's threads and handles have in common.
+//! Builds the log's shared state from the result of recovery.
 
 use crate::disk::Disk;
 use crate::options::StoreOptions;
@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// What the threads and handles have in common, of what recovery `found`.
 pub(super) fn share(disk: Arc<dyn Disk>, options: StoreOptions, found: Recovered) -> Shared {
     let topics = found.topics.into_iter();
     let topics = topics.map(|(id, state)| (id, Arc::new(Topic::new(id, state)))).collect();

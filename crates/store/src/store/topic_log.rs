@@ -1,7 +1,7 @@
-//! The handle of one topic on the log: reading, and what the topic is to keep. Writing is in
+//! [`TopicLog`], the handle of one topic: reads, retention settings and queries. Writes are in
 //! `append`.
 //!
-//! Law: every call answers exactly once through its callback and never waits for the disk itself.
+//! Calls that take a callback complete it exactly once and never block on the disk.
 
 use crate::error::{Damage, ReadError};
 use crate::read::READ_COST;
@@ -24,17 +24,17 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(crate) mod append;
 pub(crate) mod copy;
 
-/// What a topic holds.
+/// The range of readable offsets of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// First readable offset; `next` when there is none.
+    /// First readable offset; equal to `next` if the topic is empty.
     pub start: Offset,
     /// One past the last readable offset.
     pub next: Offset,
 }
 
-/// One topic of a [`Store`](crate::Store); clones are the same topic. It stays usable, and answers
-/// with errors, after the topic is deleted or the store closed.
+/// A cloneable handle to one topic of a [`Store`](crate::Store). After the topic is deleted or the
+/// log is closed, its operations return errors.
 #[derive(Clone)]
 pub struct TopicLog {
     pub(crate) shared: Arc<Shared>,
@@ -43,26 +43,25 @@ pub struct TopicLog {
 }
 
 impl TopicLog {
-    /// The topic.
     pub fn id(&self) -> TopicId {
         self.topic.id
     }
 
-    /// What of it a write touches on the caller's thread.
+    /// Returns the cache lines that a write touches on the caller's thread, for prefetching.
     pub fn lines_of_write(&self) -> Lines {
         Lines::counts(&self.topic)
     }
 
-    /// What of it a read touches first.
+    /// Returns the cache lines that a read touches first, for prefetching.
     pub fn lines_of_read(&self) -> Lines {
         Lines::of(&*self.topic)
     }
 
-    /// Reads from `from` on, in order and without a gap. From below [`Bounds::start`] it reads
-    /// from there; at or above [`Bounds::next`] it answers with no record.
+    /// Reads records in order, starting at `from` or at [`TopicBounds::start`] if that is higher.
+    /// At or after [`TopicBounds::next`] the result is empty.
     ///
-    /// `done` is called once: before this returns when memory has the answer, else on the reader
-    /// thread. It must be cheap.
+    /// `done` is called once: before this returns on a cache hit, otherwise on a reader thread. It
+    /// must be cheap.
     pub fn read(
         &self,
         from: Offset,
@@ -79,7 +78,7 @@ impl TopicLog {
         self.ask(Read { topic, wanted });
     }
 
-    /// The answer to a [`read`](Self::read), if memory has it.
+    /// Serves a [`read`](Self::read) from memory. Returns `None` if it needs the disk.
     pub fn read_cached(
         &self,
         from: Offset,
@@ -97,10 +96,10 @@ impl TopicLog {
         Some(outcome)
     }
 
-    /// The first offset whose message was published at `time` or later, as the broker's clock had
-    /// it; [`Bounds::next`] when there is none yet.
+    /// Finds the first offset that was published at `time` or later by the broker's clock, or
+    /// [`TopicBounds::next`] if there is none.
     ///
-    /// `done` is called as that of [`read`](Self::read).
+    /// `done` is called in the same way as for [`read`](Self::read).
     pub fn offset_at(
         &self,
         time: WallMs,
@@ -137,53 +136,53 @@ impl TopicLog {
         }
     }
 
-    /// Says what the topic keeps. Until this and [`set_subscriptions`](Self::set_subscriptions)
-    /// have been called, it keeps everything.
+    /// Sets the topic's retention policy. Nothing is deleted until both this and
+    /// [`set_subscriptions`](Self::set_subscriptions) have been called.
     pub fn set_retention(&self, retention: Retention) {
         self.topic.state.lock().retention = Some(retention);
     }
 
-    /// Says what has to have a write before it is answered. Of what is not this log, whoever has a
-    /// [`Cutter`](crate::Cutter) says so.
+    /// Sets where a write must be stored before it is acknowledged. Remote storage is confirmed
+    /// through a [`WalReader`](crate::WalReader).
     pub fn set_persistence(&self, level: Persistence) {
         self.topic.state.lock().persistence = level;
     }
 
-    /// Says which subscriptions there are now, and where each began: what they have not finished
-    /// is kept. Progress of others is forgotten.
+    /// Sets the topic's current subscriptions and their start offsets. Retention keeps their
+    /// unacknowledged messages. The progress of all other subscriptions is dropped.
     pub fn set_subscriptions(
         &self,
         subscriptions: impl IntoIterator<Item = (SubscriptionId, Offset)>,
     ) {
         let known: SmallMap<SubscriptionId, Offset> = subscriptions.into_iter().collect();
         let mut state = self.topic.state.lock();
-        // What they had finished was promised all the same.
+        // Offsets that a dropped subscription has acknowledged must not be reused.
         state.raise_offset_min();
-        // The reserved numbers are the broker's own, and in no catalog.
+        // Reserved subscription ids are internal to the broker and not in the catalog.
         state.progress.retain(|id, _| id.is_reserved() || known.contains_key(id));
         state.subscriptions = Some(known);
     }
 
-    /// What can be read now.
+    /// Returns the range of offsets that can be read now.
     pub fn bounds(&self) -> Bounds {
         let state = self.topic.state.lock();
         Bounds { start: Offset(state.start()), next: Offset(state.committed_end) }
     }
 
-    /// [`Bounds::next`] alone.
+    /// Returns one past the last readable offset.
     pub fn end(&self) -> Offset {
         Offset(self.topic.state.lock().committed_end)
     }
 
-    /// Offsets that were promised to somebody and never written, each range with its end left out: after a
-    /// power loss, or where an `async` append failed. No message has them or will have them, so they are
-    /// no backlog. Those below [`Bounds::start`] may be missing here.
+    /// Returns the offset ranges that were skipped after a power loss or a failed `async` append.
+    /// They will never hold messages and do not count as backlog. Gaps below [`TopicBounds::start`]
+    /// may be omitted.
     pub fn gaps(&self) -> Vec<Range<Offset>> {
         let state = self.topic.state.lock();
         state.gaps.iter().map(|(first, end)| Offset(*first)..Offset(*end)).collect()
     }
 
-    /// How many messages can be read now: the offsets within the bounds, but for the gaps.
+    /// Returns the number of offsets within the topic's bounds, excluding gaps.
     pub fn count(&self) -> u64 {
         let state = self.topic.state.lock();
         let (start, next) = (state.start(), state.committed_end);
@@ -191,7 +190,7 @@ impl TopicLog {
         (next - start).saturating_sub(state.gaps.iter().map(within).sum())
     }
 
-    /// Where the last `count` messages begin.
+    /// Returns the offset at which the last `count` messages start.
     pub fn last(&self, count: u64) -> Offset {
         let state = self.topic.state.lock();
         let past = |from: u64, (first, end): &(u64, u64)| match from < *end {
@@ -201,37 +200,38 @@ impl TopicLog {
         Offset(state.gaps.iter().rev().fold(state.committed_end.saturating_sub(count), past))
     }
 
-    /// Progress of every subscription that has recorded any. One that never recorded a
-    /// [`Step::Moved`](danube_core::delivery::progress::Step::Moved) counts from offset 0
-    /// here; see [`subscription`](Self::subscription).
+    /// Returns the progress of every subscription that has recorded any. A subscription that never
+    /// recorded a seek counts from offset 0 here; [`subscription`](Self::subscription) takes its
+    /// start offset into account.
     pub fn subscriptions(&self) -> BTreeMap<SubscriptionId, Progress> {
         let state = self.topic.state.lock();
         state.progress.iter().map(|(id, tracked)| (*id, tracked.progress.clone())).collect()
     }
 
-    /// Progress of the subscription that began at `start`, as recorded so far.
+    /// Returns the recorded progress of subscription `id`, which started at offset `start`.
     pub fn subscription(&self, id: SubscriptionId, start: Offset) -> Progress {
         self.topic.state.lock().subscription(id, start)
     }
 
-    /// How far the producers have come that number their messages, as the readable records say, and
-    /// those that were there.
+    /// Returns the last stored sequence numbers of the topic's idempotent producers, including
+    /// those whose messages have expired.
     pub fn sequences(&self) -> Sequences {
         self.topic.state.lock().sequences.clone()
     }
 
-    /// Whether the log has ever had anything of it.
+    /// Returns whether anything was ever written for this topic.
     pub fn is_recorded(&self) -> bool {
         self.topic.state.lock().recorded
     }
 
-    /// How many segments have its older messages, and how many newer ones are in the journal.
+    /// Returns the number of the topic's extents in sealed segments, and the number of its messages
+    /// in the unsealed journal.
     pub fn parts(&self) -> (usize, u64) {
         let state = self.topic.state.lock();
         (state.extents.len(), state.index.iter().map(|batch| u64::from(batch.count)).sum())
     }
 
-    /// What stopped this topic, if damage did. Appends and reads then answer with it.
+    /// Returns the damage that stopped this topic, if any. Appends and reads fail with it.
     pub fn damage(&self) -> Option<Damage> {
         self.topic.state.lock().damage.clone()
     }

@@ -1,6 +1,7 @@
-//! What a branch shares with the topic that it is made of: the files that have its messages, not their bytes.
+//! The in-memory state of a branch, a zero-copy fork that references its source topic's files.
 //!
-//! Law: a branch has what its source had below its end, whatever becomes of the source.
+//! Invariant: a branch keeps the messages that its source had below the branch point, whatever
+//! happens to the source.
 
 use super::TopicState;
 use crate::format::extent::{Batch, Extent};
@@ -8,14 +9,15 @@ use crate::format::lineage::Whose;
 use danube_core::{SubscriptionId, TopicId};
 
 impl TopicState {
-    /// What a branch has that ends at `end`, if this is the state of topic `id`.
+    /// Returns the initial state of a branch that shares this topic's offsets below `end`. `id` is
+    /// this topic's id.
     pub(crate) fn branch(&self, id: TopicId, end: u64) -> TopicState {
         let end = end.min(self.committed_end);
         let whose = Whose { topic: id, lineage: self.lineage.clone() };
         let extents = self.extents.iter().filter(|extent| extent.base < end);
         let index = self.index.iter().filter(|batch| batch.first < end);
         let gaps = self.gaps.iter().filter(|(first, _)| *first < end);
-        // What was purged of the source is nobody's any more.
+        // Messages purged from the source stay purged in the branch.
         let purged = self.progress.get(&SubscriptionId::PURGED).cloned();
         TopicState {
             committed_end: end,
@@ -32,7 +34,8 @@ impl TopicState {
         }
     }
 
-    /// Begins with `shared`. What a checkpoint has of it already stays as that says.
+    /// Initializes this topic as a branch with the state `shared`. Anything already restored from a
+    /// checkpoint takes precedence.
     pub(crate) fn share(&mut self, shared: TopicState) {
         let TopicState { committed_end, time, mut index, .. } = shared;
         self.recorded = true;
@@ -53,7 +56,7 @@ impl TopicState {
         self.synced_mode = true;
     }
 
-    /// The first offset that the journal should have and has not.
+    /// Returns the first offset that should be in the journal but is missing, if any.
     pub(crate) fn lacks(&self) -> Option<u64> {
         let begin = if self.extents.is_empty() { self.start() } else { self.sealed };
         let is_gap = |from: u64, to: u64| self.gaps.iter().any(|gap| gap.0 <= from && to <= gap.1);
@@ -69,7 +72,8 @@ impl TopicState {
 }
 
 impl Extent {
-    /// The part of it that is below `end`, which is above its base. How many bytes that are is known only about.
+    /// Returns the part of the extent below offset `end`, which must be above `base`. Its byte size
+    /// is an estimate.
     pub(crate) fn below(&self, end: u64) -> Extent {
         if self.end <= end {
             return *self;
@@ -82,10 +86,10 @@ impl Extent {
 }
 
 impl Batch {
-    /// The part of it that is below `end`, which is above its first offset.
+    /// Returns the part of the batch below offset `end`, which must be above its first offset.
     fn below(&self, end: u64) -> Batch {
         let count = u64::from(self.count).min(end - self.first);
-        // It was no more than this before.
+        // The count only shrinks, so it fits.
         Batch { count: count as u32, ..*self }
     }
 }

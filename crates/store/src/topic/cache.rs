@@ -1,10 +1,7 @@
-//! The budget of recent batches in memory, of all topics together.
+//! The tail cache: one memory budget with FIFO eviction for the recent batches of all topics. The
+//! batches live in their topics; the writer thread owns the eviction order.
 //!
-//! The batches themselves sit in their topics; here is the order in which they came and go.
-//! Only the writer thread owns one.
-//!
-//! Law: each topic's cached batches are the last ones of its index without a gap, because they
-//! leave in the order in which they came.
+//! Invariant: a topic's cached batches are always its most recent ones, without a gap.
 
 use crate::format::batch::RecordBatch;
 use crate::topic::{CachedBatch, Topic};
@@ -12,10 +9,10 @@ use danube_core::prefetch::Lines;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// What a batch costs beside its bytes: its share of the tables here, and what points to it.
+/// Estimated memory overhead per cached batch, in bytes.
 const BATCH_OVERHEAD: usize = 224;
 
-/// Order and sum of cached batches.
+/// Tracks the eviction order and total size of the cached batches.
 #[derive(Debug)]
 pub(crate) struct TailCache {
     order: VecDeque<(Arc<Topic>, usize)>,
@@ -24,22 +21,22 @@ pub(crate) struct TailCache {
 }
 
 impl TailCache {
-    /// An empty cache that keeps at most `bytes_max`.
     pub(crate) fn new(bytes_max: usize) -> TailCache {
         TailCache { order: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// Bytes kept now.
+    /// Returns the memory currently used by cached batches, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What keeping `batch` would cost.
+    /// Returns the memory that caching `batch` takes, in bytes.
     pub(crate) fn cost(batch: &RecordBatch) -> usize {
         batch.byte_len() + batch.places_len() + BATCH_OVERHEAD
     }
 
-    /// Notes that `topic` has a new cached batch of `cost`; others go until all fit again.
+    /// Accounts for a new cached batch of `topic`, and evicts the oldest batches until the cache
+    /// fits its budget.
     pub(crate) fn note(&mut self, topic: &Arc<Topic>, cost: usize) {
         self.order.push_back((Arc::clone(topic), cost));
         self.bytes += cost;
@@ -55,7 +52,8 @@ impl TailCache {
         }
     }
 
-    /// Asks for what goes next. Its topic, its place there and the batch are found one by the other, so each has its turn.
+    /// Prefetches upcoming evictions. The topic, its cache entry and the batch are dependent loads,
+    /// so each is fetched at a different distance.
     fn prefetch(&self) {
         let topic = |at: usize| self.order.get(at).map(|(topic, _)| topic);
         let oldest = |at, lines: fn(&CachedBatch) -> Lines| {

@@ -1,9 +1,8 @@
-//! What a topic has, as bytes that another log takes over: the same frames as in a journal, of this topic alone.
+//! The format in which a topic is exported to another log: ordinary journal frames of that topic
+//! alone.
 //!
-//! Who sent the messages, and progress of other topics, is left out of them: all of that comes at the end, with what else the
-//! topic had beside its messages.
-//!
-//! Law: what was copied has the same offsets, times and bytes wherever it is.
+//! Offsets, timestamps and record bytes are preserved. Frame extras are omitted; producer state and
+//! subscription progress follow in one final state frame.
 
 use crate::format::batch::RecordBatch;
 use crate::format::directory::{self, Directory, TopicPoint};
@@ -11,24 +10,24 @@ use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind, NO_TOPIC};
 use bytes::Bytes;
 use danube_core::{Offset, TopicId};
 
-/// Stands for the number of the journal file in the frames' checksums.
+/// The placeholder file number that seeds the checksums of exported frames.
 const NO_FILE: u64 = u64::MAX;
 
-/// Some of a topic's messages.
+/// A run of a topic's messages, encoded for import into another log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copied {
-    /// Their frames; none where there is nothing.
+    /// The encoded frames; empty if there were no messages.
     pub frames: Vec<u8>,
-    /// Where to go on.
+    /// The offset from which to continue the export.
     pub next: Offset,
 }
 
-/// What a frame has.
+/// One decoded frame of an exported topic.
 #[derive(Debug)]
 pub(crate) enum Taken {
-    /// Messages, with the offset of the first one and their time.
+    /// The first offset, the timestamp and the records.
     Messages(u64, u64, RecordBatch),
-    /// What the topic had beside its messages, also as it came.
+    /// The topic's metadata, decoded and in its original encoding.
     State(Box<TopicPoint>, Vec<u8>),
 }
 
@@ -37,7 +36,8 @@ impl Copied {
         Copied { frames: Vec::new(), next: Offset(from) }
     }
 
-    /// Adds messages that begin at an offset and were framed at a time; whether there is room for more.
+    /// Adds `batch` with its first offset and timestamp. Returns `false`, without adding it, if it
+    /// would exceed `bytes_max`; the first batch is always added.
     pub(crate) fn take(
         &mut self,
         topic: TopicId,
@@ -57,7 +57,7 @@ impl Copied {
     }
 }
 
-/// The frame of what a topic had beside its messages.
+/// Encodes a topic's metadata as the final frame of an export.
 pub(crate) fn state(topic: TopicId, point: TopicPoint) -> Vec<u8> {
     let time = point.time;
     let payload = directory::encode(&Directory::from([(topic, point)]));
@@ -72,7 +72,7 @@ fn frame(
 ) -> Vec<u8> {
     let header = FrameHeader {
         payload_crc: crc32c::crc32c(payload),
-        // What was a frame of a journal is far below 4 GiB.
+        // The payload came from a journal frame, so it is far below 4 GiB.
         payload_len: payload.len() as u32,
         lsn: 0,
         first,
@@ -91,7 +91,7 @@ fn frame(
     [&header.encode(NO_FILE), payload].concat()
 }
 
-/// Reads frames of `topic`; `None` unless all of them are whole.
+/// Decodes exported frames. Returns `None` if any is corrupt or does not belong to `topic`.
 pub(crate) fn read(topic: TopicId, frames: &Bytes) -> Option<Vec<Taken>> {
     let (mut taken, mut at) = (Vec::new(), 0);
     while at < frames.len() {

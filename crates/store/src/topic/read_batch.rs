@@ -1,42 +1,41 @@
-//! What a read asks for, and what it gets.
-//!
-//! Law: records are in the order of their offsets, and where one is missing nothing says otherwise.
+//! The limits and the result of a read.
 
 use crate::format::batch::RecordBatch;
 use bytes::Bytes;
 use danube_core::Offset;
 
-/// How much a read may return. The first record comes whatever the limit says.
+/// Limits on the size of one read. The first record is returned even if it exceeds them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadLimit {
-    /// Most records.
+    /// Maximum number of records.
     pub records_max: usize,
-    /// Most bytes of records.
+    /// Maximum total size of the records in bytes.
     pub bytes_max: usize,
 }
 
-/// What a read returned: records in offset order.
+/// The result of a read: records in offset order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadBatch {
-    /// The records with their offsets. Between them offsets may be missing: they were finished
-    /// and not kept, or promised and lost.
+    /// The records with their offsets. Offsets may be missing between them, because of compaction
+    /// or loss in a crash.
     pub records: Vec<(Offset, Bytes)>,
-    /// Where reading really began: above what was asked for when messages from there on are gone.
-    /// The gap is what was asked for up to here.
+    /// The offset at which the read actually started. Higher than requested if the messages in
+    /// between no longer exist.
     pub start: Offset,
-    /// Where to read on.
+    /// The offset from which to continue reading.
     pub next: Offset,
-    /// Bytes of the records.
+    /// Total size of the records in bytes.
     bytes: usize,
 }
 
 impl ReadBatch {
-    /// An answer without a record, for a read of `from`.
+    /// Creates an empty result for a read from offset `from`.
     pub(crate) fn begin(from: u64) -> ReadBatch {
         ReadBatch { records: Vec::new(), start: Offset(from), next: Offset(from), bytes: 0 }
     }
 
-    /// Adds what is wanted of the batch that begins at `first`; whether there is room for more.
+    /// Adds the records from `next` on of a batch that starts at offset `first`, up to `limit`.
+    /// Returns whether the result can take more.
     pub(crate) fn take(&mut self, first: u64, batch: &RecordBatch, limit: ReadLimit) -> bool {
         let skip = usize::try_from(self.next.0.saturating_sub(first)).unwrap_or(usize::MAX);
         if skip >= batch.len() {

@@ -142,10 +142,10 @@ fn first_from(log: &TopicLog, mut from: u64) -> u64 {
         log.read(Offset(from), limit, move |it| tell.send(it).expect("the receiver is alive"));
         let batch = answer.recv().expect("answers").expect("reads");
         if let Some((offset, _)) = batch.records.first() {
-            assert_eq!(batch.start, *offset, "what was passed over is told");
+            assert_eq!(batch.start, *offset, "`start` reports the skipped offsets");
             return offset.0;
         }
-        assert!(batch.next.0 > from, "it does not wait for what does not come");
+        assert!(batch.next.0 > from, "the read advances past lost offsets");
         from = batch.next.0;
     }
 }

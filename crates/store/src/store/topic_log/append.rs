@@ -1,6 +1,5 @@
-//! What a topic's handle sends to the writer: messages, progress, producers that are opened.
-//!
-//! Law: what can never be written is refused here, before it takes room in the queue.
+//! The write methods of [`TopicLog`]: appends, subscription progress and opening idempotent
+//! producers. Empty or oversized writes are rejected before they enter the queue.
 
 use super::TopicLog;
 use crate::error::AppendError;
@@ -21,14 +20,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl TopicLog {
-    /// Appends `records` as one batch: all of them or none. Offsets are given in the order in
-    /// which appends come.
+    /// Atomically appends `records` as one batch. Offsets are assigned in arrival order.
     ///
-    /// `done` is called once: with the offsets when the log has what `sync` promises, or with an
-    /// error when nothing was appended. It runs on the writer's thread, or on the caller's when the
-    /// append is refused at once. So it must be cheap, must not wait and must not need a lock that the
-    /// caller holds: send to a channel and return.
-    /// An `async` append is answered before it is written; readers see it [after](Self::once_written).
+    /// `done` is called once: with the offsets when the batch has the durability that `sync` asks
+    /// for, or with an error. It runs on the writer thread, or on the caller's if the append is
+    /// rejected at once, so it must be cheap, must not block and must not take a lock that the
+    /// caller holds. An `async` append is acknowledged before it is readable; see
+    /// [`once_written`](Self::once_written).
     pub fn append(
         &self,
         records: Vec<Bytes>,
@@ -41,10 +39,11 @@ impl TopicLog {
         }
     }
 
-    /// Appends `batch` as [`append`](Self::append) does, once `appends` are sent. One that its producer
-    /// numbered is stored once: if it was stored before, it is answered with the offsets that it has.
+    /// Adds `batch` to `appends`; once those are sent, it is appended as by
+    /// [`append`](Self::append). A duplicate from an idempotent producer is not stored again and
+    /// completes with its original offsets.
     ///
-    /// `done` gets [`AppendError::Sequence`] when the batch must not be stored where it comes.
+    /// `done` receives [`AppendError::Sequence`] if the batch is out of sequence.
     pub fn append_batch(
         &self,
         batch: RecordBatch,
@@ -65,19 +64,20 @@ impl TopicLog {
         appends.writes.push(write);
     }
 
-    /// Calls `then`, as the `done` of an append, once all appends that are answered by now can be read, or have failed.
+    /// Calls `then` on the writer thread once every append acknowledged so far is readable or has
+    /// failed.
     pub fn once_written(&self, then: impl FnOnce() + Send + 'static) {
-        // No more of them wait than appends were answered in one group.
+        // Bypassing the queue limit is safe: there is at most one of these per append of a group.
         let pushed = self.shared.commands.push_always(Command::Call(Box::new(|_| then())));
         if let Err(Command::Call(then)) = pushed {
             then(Ok(()));
         }
     }
 
-    /// Opens `producer` anew: batches of its earlier epochs are refused from then on. It is done
-    /// after everything that was asked before, so the last sequence that it answers is final.
+    /// Starts a new epoch for the idempotent `producer`, which fences its earlier epochs. It runs
+    /// after all earlier writes, so the last sequence number in the result is final.
     ///
-    /// `done` is called as that of [`append`](Self::append).
+    /// `done` is called in the same way as for [`append`](Self::append).
     pub fn open_producer(
         &self,
         producer: ProducerId,
@@ -91,10 +91,9 @@ impl TopicLog {
         }
     }
 
-    /// As [`append`](Self::append), and records progress of other topics of the same store, or of
-    /// this one, with it: all of it or nothing, whatever happens. `sync` is to be the strongest of
-    /// what the topics ask for. What would refuse an append or a recording of any of them refuses
-    /// it all.
+    /// Appends `records` and atomically records subscription progress of any topics in the same
+    /// log. `sync` must be the strongest mode that any of those topics requires. If any of the
+    /// topics rejects the write, nothing is written.
     pub fn append_with(
         &self,
         records: Vec<Bytes>,
@@ -122,9 +121,10 @@ impl TopicLog {
         self.write(Work::Append { batch, place: None, also, done }, sync);
     }
 
-    /// Records `progress` of subscriptions of this topic. Nothing to record succeeds at once.
+    /// Records subscription progress (acks, failed deliveries, seeks) for this topic. An empty list
+    /// succeeds at once.
     ///
-    /// `done` is called as that of [`append`](Self::append).
+    /// `done` is called in the same way as for [`append`](Self::append).
     pub fn record(
         &self,
         progress: Vec<ProgressRecord>,
@@ -134,8 +134,9 @@ impl TopicLog {
         drop(self.record_soon(progress, sync, done));
     }
 
-    /// As [`record`](Self::record), in the same order with all other writes. But a writer that sleeps is left to, until the
-    /// [`Wakeup`] is dropped or something else is written: what other topics record meanwhile joins the same group.
+    /// Records progress like [`record`](Self::record), in order with other writes, but does not
+    /// wake an idle writer until the returned [`WriterWakeup`] is dropped or another write arrives.
+    /// This lets the acks of many topics share one group commit.
     pub fn record_soon(
         &self,
         progress: Vec<ProgressRecord>,
@@ -154,11 +155,11 @@ impl TopicLog {
         is_first.then(|| Wakeup(Arc::clone(&self.shared)))
     }
 
-    /// `records` as a batch, with `extras` before them.
+    /// Encodes `extras` and `records` as a batch.
     fn lay_out(&self, extras: &Extras, records: &[Bytes]) -> Result<RecordBatch, AppendError> {
         let bytes: usize = records.iter().map(Bytes::len).sum();
         let laid = bytes.saturating_add(records.len() * RECORD_LEN_BYTES);
-        // Before it is copied; with its extras it is looked at again.
+        // Check the size before copying. It is checked again later, including the extras.
         self.fits(FRAME_HEADER_LEN + laid)?;
         let mut builder = RecordBatchBuilder::begin(extras, records.len(), bytes);
         records.iter().for_each(|record| builder.push(|out| out.put_slice(record)));
@@ -179,7 +180,8 @@ impl TopicLog {
         }
     }
 
-    /// What the writer is to be told, and its bytes; refuses what it could never write.
+    /// Builds the writer command for `work` and returns it with its size. Fails an oversized write
+    /// and returns `None`.
     fn command(&self, work: Work, sync: WalSyncMode) -> Option<(Command, usize)> {
         let bytes = frame_len(&work);
         if let Err(error) = self.fits(bytes) {
@@ -204,7 +206,7 @@ fn refuse(shared: &Shared, (refused, command): (Refused, Command)) {
     }
 }
 
-/// Wakes the writer when it is dropped.
+/// Wakes the log's writer thread when dropped.
 pub struct Wakeup(Arc<Shared>);
 
 impl Drop for Wakeup {
@@ -213,24 +215,25 @@ impl Drop for Wakeup {
     }
 }
 
-/// Appends to any topics of one store that are sent together: the writer wakes up once for them, and
-/// writes them as one group. They are sent when this is dropped, at the latest.
+/// Collects appends to any topics of one log and submits them together, so that the writer wakes
+/// once and can commit them as one group. Dropping it submits any remaining appends.
 #[derive(Default)]
 pub struct Appends {
-    /// Of the store that they are for.
+    /// The log that the collected appends belong to.
     shared: Option<Arc<Shared>>,
     writes: Vec<(Command, usize)>,
 }
 
 impl Appends {
-    /// Says what the answer to the last one touches, so that the writer asks for that while it writes.
+    /// Declares the memory that the last append's callback touches, so that the writer can prefetch
+    /// it.
     pub fn answered_at(&mut self, footprint: Footprint) {
         if let Some((Command::Write(last), _)) = self.writes.last_mut() {
             last.answer = footprint;
         }
     }
 
-    /// Sends them. Whoever is about to wait for anything does this first.
+    /// Submits the collected appends. Call this before blocking on anything.
     pub fn send(&mut self) {
         if let Some(shared) = &self.shared
             && !self.writes.is_empty()

@@ -1,7 +1,7 @@
-//! Taking a topic from one log to another.
+//! Moves a topic between logs by exporting and importing its frames.
 //!
-//! The one that has it reads while it is still written to; the one that is to have it takes what comes. Nobody else may
-//! write to either copy at the end.
+//! The source can be exported while it is still written to. Before the final state is exported, all
+//! other writes to both copies must have stopped.
 
 use super::TopicLog;
 use crate::error::{AppendError, ReadError};
@@ -12,21 +12,25 @@ use bytes::Bytes;
 use danube_core::{Offset, WalSyncMode};
 use std::sync::{Arc, mpsc};
 
-/// Why a log does not take what another one had.
+/// An error from importing a topic's data from another broker's log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TakeError {
-    /// It is not whole, or of another topic.
-    #[error("what came of another log is damaged, or of another version of Danube; copy it again")]
+    /// The data is corrupt or belongs to another topic.
+    #[error(
+        "the topic data received from another broker's log is damaged or from another version of \
+         Danube; copy it again"
+    )]
     Damaged,
-    /// The disk refuses, or the topic is another one by now.
+    /// The write failed, for example because of a disk error or because the topic was fenced.
     #[error(transparent)]
     Refused(#[from] AppendError),
 }
 
 impl TopicLog {
-    /// Reads from `from` on what another log is to take, up to about `bytes_max`.
+    /// Reads messages from offset `from` on, up to about `bytes_max`, as frames for import into
+    /// another log.
     ///
-    /// `done` is called as that of [`read`](Self::read).
+    /// `done` is called in the same way as for [`read`](Self::read).
     pub fn copy(
         &self,
         from: Offset,
@@ -38,32 +42,36 @@ impl TopicLog {
         self.ask(Read { topic: Arc::clone(&self.topic), wanted });
     }
 
-    /// Bytes of it that another log can [inherit](crate::Store::inherit) instead.
+    /// Returns the bytes in sealed segments that another log can
+    /// [adopt](crate::Store::adopt_segments) instead of importing them.
     pub fn heritable_bytes(&self) -> u64 {
         self.topic.state.lock().heritable_bytes()
     }
 
-    /// Bytes of its messages from `from` on that are in no sealed file.
+    /// Returns the bytes of messages from offset `from` on that are not yet in a sealed segment.
     pub fn unsealed_bytes(&self, from: Offset) -> u64 {
         let state = self.topic.state.lock();
         let wanted = state.index.iter().filter(|batch| batch.end() > from.0);
         wanted.map(|batch| u64::from(batch.payload_len)).sum()
     }
 
-    /// What the other log has to know beside the messages, once nobody writes any more: it comes last.
+    /// Encodes the topic's subscription progress and producer state as a frame for another log.
+    /// Call it after writes have stopped, and import it last.
     pub fn copy_state(&self) -> Vec<u8> {
         let point = self.topic.state.lock().to_go_on_from();
         copied::state(self.topic.id, point)
     }
 
-    /// Takes what [`copy`](Self::copy) and [`copy_state`](Self::copy_state) gave elsewhere, in that order. Waits for the
-    /// disk, and for whatever else a write of this topic waits for.
+    /// Imports frames that [`export_messages`](Self::export_messages) and then
+    /// [`export_state`](Self::export_state) produced in another log. Blocks until they are synced
+    /// and have reached the topic's persistence level.
     ///
     /// # Errors
-    /// [`TakeError`]; then the topic has some of it, and is to be begun anew.
+    /// Returns [`ImportError`]. The topic may then be partly imported; the caller must delete it
+    /// and start over.
     pub fn take(&self, frames: &Bytes) -> Result<(), TakeError> {
         let taken = copied::read(self.topic.id, frames).ok_or(TakeError::Damaged)?;
-        // Each is answered once.
+        // One slot per frame, so that the callbacks never block.
         let (tell, answers) = mpsc::sync_channel(taken.len());
         for taken in taken {
             let tell = tell.clone();
@@ -87,7 +95,8 @@ impl TopicLog {
                 work,
                 answer: Default::default(),
             });
-            // Who copies has few of these on the way. One that was left out would be a hole.
+            // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a
+            // gap.
             if self.shared.commands.push_always(write).is_err() {
                 return Err(AppendError::Closed.into());
             }
