@@ -1,13 +1,16 @@
-//! JSON Schema: definitions, set inclusion between versions, and payloads.
+//! JSON Schema support: parsing definitions, compatibility as set inclusion, and payload
+//! validation.
 //!
 //! ```text
-//! text ─▶ documents ─▶ compile ─▶ node (algebra) ─▶ solve: is "writer and not reader" empty?
-//!                         │                            └─▶ explain: which parts, with witnesses
-//!                         └─▶ jsonschema::Validator ─▶ payloads, and the judge of witnesses
+//! text ─▶ documents ─▶ compile ─▶ constraint nodes ─▶ solve ─▶ explain
+//!             └─▶ jsonschema::Validator: validates payloads, confirms witnesses
 //! ```
 //!
-//! Law: a "compatible" is proved, a witness was accepted by the writer's validator and refused by
-//! the reader's, and whatever is neither is refused as undecided, with the reason.
+//! `solve` searches for a witness, a value that is valid for the writer schema but not the reader
+//! schema. `explain` reports which keywords it violates.
+//!
+//! Invariant: compatibility is reported only when proved, and incompatibility only with a confirmed
+//! witness. Anything else is rejected as undecided, with a reason.
 
 mod canonical;
 mod compile;
