@@ -1,8 +1,8 @@
-//! `danube bench echo`: what bare gRPC costs on this machine, by unary calls or by a stream.
+//! `danube bench echo`: measures the cost of bare gRPC on this machine, with unary calls or a
+//! stream.
 //!
-//! The server is a process of its own, as a broker is, so that both share the machine with the
-//! client in the same way. It takes the broker's messages and answers as a broker does, but keeps
-//! nothing.
+//! The echo server runs in a separate process, like a broker. It acknowledges the same messages but
+//! stores nothing.
 
 use super::drive::drive;
 use super::lane::Lane;
@@ -33,26 +33,20 @@ pub struct Arguments {
     extent: Extent,
     #[command(flatten)]
     load: Load,
-    /// A bidirectional stream of batches (100 messages, or as --batch says) with an ack for each,
-    /// instead of a call for each message
+    /// Use a bidirectional stream with one ack per batch (100 messages, or --batch) instead of one
+    /// RPC per message
     #[arg(long)]
     stream: bool,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when the server process cannot be started.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { extent, load, stream } = arguments;
     let wire = if stream { Wire::Native } else { Wire::Compatible };
     yardstick(wire, extent, &load).await?.print(load.output)
 }
 
-/// What `wire` has to be held against.
-///
-/// # Errors
-/// As [`run`].
+/// Measures the bare gRPC baseline for the protocol `wire`.
 pub async fn yardstick(wire: Wire, extent: Extent, load: &Load) -> Result<Report, Failure> {
     match wire {
         Wire::Native => stream_echo::measure(extent, load).await,
@@ -60,10 +54,7 @@ pub async fn yardstick(wire: Wire, extent: Extent, load: &Load) -> Result<Report
     }
 }
 
-/// Starts the server, drives it, and ends it.
-///
-/// # Errors
-/// As [`run`].
+/// Starts the echo server, measures unary calls against it, and stops it.
 async fn measure(extent: Extent, load: &Load) -> Result<Report, Failure> {
     let server = ServerProcess::start()?;
     let mut lanes = Vec::new();
@@ -92,28 +83,24 @@ async fn measure(extent: Extent, load: &Load) -> Result<Report, Failure> {
     })
 }
 
-/// `128 in flight on 1 connection`.
+/// Describes the load, for example `128 in flight on 1 connection`.
 pub fn setting(load: &Load) -> String {
     format!("{} in flight on {}", load.in_flight, plural(load.connections.into(), "connection"))
 }
 
-/// The server in a process of its own; it ends when this value does.
+/// The echo server's child process, killed on drop.
 pub(super) struct ServerProcess {
     child: Child,
-    /// Where it serves.
     pub(super) url: String,
 }
 
 impl ServerProcess {
-    /// Its process id, where there is something to be read about it.
+    /// Returns the process id on Linux, where `/proc` reports its resource usage.
     pub(super) fn process(&self) -> Option<u32> {
         cfg!(target_os = "linux").then(|| self.child.id())
     }
 
-    /// Starts it and waits until it serves.
-    ///
-    /// # Errors
-    /// [`Exit::Refused`](crate::failure::Exit::Refused) when it cannot be started.
+    /// Spawns the echo server and waits until it prints its URL.
     pub(super) fn start() -> Result<ServerProcess, Failure> {
         let refuse = |error: std::io::Error| {
             Failure::refused(format!("the echo server cannot be started: {error}"))
@@ -128,7 +115,7 @@ impl ServerProcess {
         let mut url = String::new();
         let stdout = child.stdout.take().expect("piped");
         let read = BufReader::new(stdout).read_line(&mut url);
-        // Built before the check, so that the process ends whatever was read.
+        // Construct the guard first, so that the child is killed on every error path.
         let server = ServerProcess { child, url: url.trim_end().to_owned() };
         match read {
             Ok(_) if server.url.starts_with("http://") => Ok(server),
@@ -140,17 +127,14 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        // Both fail only when it has ended by itself.
+        // Both fail only if the child has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The server: prints its URL, and serves until its stdin is closed, which happens at the latest
-/// when the process that started it ends.
-///
-/// # Errors
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when it cannot listen.
+/// Runs the echo server: prints its URL and serves until stdin closes, at the latest when the
+/// parent exits.
 pub async fn serve() -> Result<(), Failure> {
     let refuse =
         |error: std::io::Error| Failure::refused(format!("the echo server cannot listen: {error}"));

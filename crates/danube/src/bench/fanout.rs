@@ -1,7 +1,7 @@
-//! `danube bench fanout`: one producer, many subscriptions, each of which gets everything.
+//! `danube bench fanout`: one producer and many subscriptions that each receive every message.
 //!
-//! The producer stays a bounded number of messages ahead of the slowest subscription, so that a
-//! healthy broker need not drop anything; what never comes is counted, and the run goes on.
+//! The producer's lead over the slowest subscription is bounded, so a healthy broker need not drop
+//! anything. Missing messages are counted as lost.
 
 use super::drive::STALL_MAX;
 use super::inlet::{Inlet, Prepared};
@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// Messages that the producer is ahead of the slowest subscription at most.
+/// Maximum number of messages by which the producer may lead the slowest subscription.
 const AHEAD_MAX: u64 = 1_024;
-/// When nothing arrives for this long, what is missing counts as lost.
+/// Idle time after which missing messages count as lost.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// Publish once, receive many times, and measure deliveries
+/// Publish to many subscriptions, and measure deliveries
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub struct Arguments {
     extent: Extent,
     #[command(flatten)]
     load: Load,
-    /// Subscriptions that each get every message
+    /// Number of subscriptions, each of which receives every message
     #[arg(
         long,
         value_name = "N",
@@ -41,16 +41,13 @@ pub struct Arguments {
     subscriptions: u32,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, extent, load, subscriptions } = arguments;
     measure(&subject, extent, &load, subscriptions).await?.print(load.output)
 }
 
-/// What arrived, subscription by subscription.
+/// Number of messages received by each subscription.
 #[derive(Debug)]
 struct Arrivals {
     counts: Vec<AtomicU64>,
@@ -66,7 +63,8 @@ impl Arrivals {
         self.counts.iter().map(|count| count.load(Ordering::Acquire)).sum()
     }
 
-    /// Waits until the slowest has `count`; false when nothing came for too long.
+    /// Waits until every subscription has received `count` messages. Returns `false` if deliveries
+    /// stop first.
     async fn reach(&self, count: u64) -> bool {
         loop {
             let news = self.news.notified();
@@ -82,10 +80,7 @@ impl Arrivals {
     }
 }
 
-/// Measures.
-///
-/// # Errors
-/// As [`run`].
+/// Measures the delivery rate from one producer to `subscriptions` subscriptions.
 pub async fn measure(
     subject: &Subject,
     extent: Extent,
@@ -146,7 +141,7 @@ pub async fn measure(
 
 async fn receive(mut inlet: Inlet, arrivals: Arc<Arrivals>, index: usize, progress: Progress) {
     let (mut taken, mut acked) = (Vec::new(), Latencies::new());
-    // It ends with the run; a failure shows as what is missing.
+    // The task is aborted when the run ends. An error shows up as lost messages.
     while let Ok(Ok(())) = tokio::time::timeout(STALL_MAX, inlet.take(&mut taken, &mut acked)).await
     {
         arrivals.counts[index].fetch_add(taken.len() as u64, Ordering::AcqRel);

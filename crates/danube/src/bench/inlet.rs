@@ -1,9 +1,5 @@
-//! A consumer that is measured, on either wire.
-//!
-//! It acknowledges what it takes at once, many at a time where the wire can, and does not wait for
-//! the answers one by one.
-//!
-//! Law: [`Inlet::settle`] returns when everything that was taken is acknowledged.
+//! The benchmark consumer for either protocol. It acknowledges messages immediately, in batches
+//! where possible, without waiting for each confirmation.
 
 use super::drive::{STALL_MAX, stalled};
 use super::load::Subject;
@@ -23,35 +19,22 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tonic::{Status, Streaming};
 
-/// Acks that are not answered; beyond them nothing is taken.
+/// Maximum number of unconfirmed acks before receiving pauses.
 const ACKS_MAX: usize = 256;
-/// Messages taken at a time.
+/// Maximum number of messages per receive call.
 const TAKEN_MAX: usize = 1_000;
-/// Messages that may wait here. More than a fan-out's producer is ahead, so that none is dropped.
+/// Consumer prefetch in messages. It exceeds the fan-out producer's lead, so that nothing is
+/// dropped.
 const PREFETCH: u32 = 4_096;
 
-/// A subscription that exists; nobody receives from it.
+/// A benchmark consumer that is configured but not yet receiving.
 pub enum Prepared {
-    /// For `danube.stream.v1`.
-    Native {
-        /// The client to subscribe with.
-        client: Client,
-        /// The topic.
-        topic: String,
-        /// The subscription.
-        subscription: String,
-        /// The consumer's name.
-        name: String,
-    },
-    /// For the compatible wire.
+    Native { client: Client, topic: String, subscription: String, name: String },
     Compatible(Subscriber),
 }
 
 impl Prepared {
-    /// Makes a subscription that begins now, or joins one, as the consumer `name`.
-    ///
-    /// # Errors
-    /// What the broker said, or that it cannot be reached.
+    /// Creates or joins a subscription that starts at the latest message, as the consumer `name`.
     pub async fn new(
         subject: &Subject,
         topic: &str,
@@ -69,7 +52,7 @@ impl Prepared {
         Ok(prepared)
     }
 
-    /// A consumer of `client` on the topic, or on those of a pattern.
+    /// Configures a native consumer for a topic or pattern, without contacting the broker.
     pub fn of(client: &Client, topic: &str, subscription: &str, name: &str) -> Prepared {
         Prepared::Native {
             client: client.clone(),
@@ -89,10 +72,7 @@ impl Prepared {
             .map_err(|error| wire::failure(&format!("cannot subscribe to topic `{topic}`"), &error))
     }
 
-    /// Begins to receive.
-    ///
-    /// # Errors
-    /// What the broker said, or that it cannot be reached.
+    /// Starts receiving messages.
     pub async fn open(self) -> Result<Inlet, Failure> {
         match self {
             Prepared::Compatible(subscriber) => {
@@ -110,35 +90,29 @@ impl Prepared {
     }
 }
 
-/// Some messages, when they were acknowledged, and the answer to come.
+/// A pending ack: when it was sent, how many messages it covers, and its confirmation.
 type Acked = (Instant, u64, Ack);
 
-/// A consumer on either wire.
+/// A receiving benchmark consumer on either protocol.
 pub enum Inlet {
-    /// Batches of messages, ranges of acks.
+    /// Native protocol: batched messages and range acks.
     Native {
-        /// The consumer.
         consumer: Consumer,
-        /// Not answered, oldest first.
+        /// Unconfirmed acks, oldest first.
         acks: VecDeque<Acked>,
     },
-    /// One message and one ack at a time.
+    /// Compatible API: one ack RPC per message.
     Compatible {
-        /// The consumer.
         subscriber: Subscriber,
-        /// Its stream.
         stream: Box<Streaming<StreamMessage>>,
-        /// Not answered.
+        /// Ack RPCs in progress.
         acks: FuturesUnordered<BoxFuture<'static, Result<Duration, Status>>>,
     },
 }
 
 impl Inlet {
-    /// Waits for messages and acknowledges them; the times of acks that are answered meanwhile go
-    /// to `acked`. Nothing is lost when it is given up.
-    ///
-    /// # Errors
-    /// What the broker said, or that nothing came for too long.
+    /// Receives payloads into `into` and acknowledges them, recording ack latencies in `acked`.
+    /// Cancel safe. Fails if nothing arrives for too long.
     pub async fn take(
         &mut self,
         into: &mut Vec<Bytes>,
@@ -149,7 +123,8 @@ impl Inlet {
                 let has_room = acks.len() < ACKS_MAX;
                 tokio::select! {
                     biased;
-                    // Awaited late, as by whoever has something else to do, so that acks gather.
+                    // Await acks only when the limit is reached, so that they are batched as in a
+                    // busy application.
                     answered = oldest(acks), if !has_room => note(answered, acked)?,
                     batch = consumer.next_batch(TAKEN_MAX, STALL_MAX), if has_room => {
                         let batch = batch.map_err(|error| failed(&error))?;
@@ -183,10 +158,7 @@ impl Inlet {
         }
     }
 
-    /// Waits until all acks are answered.
-    ///
-    /// # Errors
-    /// What the broker said.
+    /// Waits until the broker has confirmed all acks.
     pub async fn settle(&mut self, acked: &mut Latencies) -> Result<(), Failure> {
         match self {
             Inlet::Native { acks, .. } => {

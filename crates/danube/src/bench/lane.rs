@@ -1,4 +1,4 @@
-//! A connection that publishes over the compatible wire, one unary call per message.
+//! A benchmark producer on the compatible API, with one unary RPC per message.
 
 use super::load::Load;
 use crate::channel::{self, call};
@@ -11,7 +11,7 @@ use proto::producer_service_client::ProducerServiceClient;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// One connection and the message it publishes again and again.
+/// A gRPC client and the template of the messages that it publishes.
 #[derive(Debug, Clone)]
 pub struct Lane {
     client: ProducerServiceClient,
@@ -19,7 +19,7 @@ pub struct Lane {
 }
 
 impl Lane {
-    /// A lane to a server that knows no producers.
+    /// Creates a producer for the echo server, which needs no registration.
     pub fn bare(channel: Channel, load: &Load, index: u32) -> Lane {
         let message = proto::StreamMessage {
             msg_id: Some(proto::MsgId {
@@ -36,10 +36,7 @@ impl Lane {
         Lane { client: ProducerServiceClient::new(channel), message }
     }
 
-    /// Attaches a producer to `topic`.
-    ///
-    /// # Errors
-    /// What the broker said, or that it cannot be reached.
+    /// Registers a producer on `topic`.
     pub async fn attach(
         url: &str,
         channel: Channel,
@@ -72,16 +69,13 @@ impl Lane {
         Ok(lane)
     }
 
-    /// Has every message carry this schema.
+    /// Tags every message with the id and version of `schema`.
     pub fn tag(&mut self, schema: &SchemaTag) {
         self.message.schema_id = Some(schema.schema_id);
         self.message.schema_version = Some(schema.version);
     }
 
-    /// One call with its time.
-    ///
-    /// # Errors
-    /// The status of the broker.
+    /// Publishes one message and returns the RPC's latency.
     pub async fn send(&self, number: u64, payload: Bytes) -> Result<Duration, Status> {
         let mut client = self.client.clone();
         let mut message = self.message.clone();

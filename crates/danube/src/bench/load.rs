@@ -1,4 +1,4 @@
-//! The arguments that the workloads share, and how long a workload goes on.
+//! Flags shared by the benchmark workloads, and the limit on a run's length.
 
 use super::made::Made;
 use super::process;
@@ -13,14 +13,14 @@ use danube_wire::proto::control::CreateTopicRequest;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a run takes when nobody says.
+/// Duration of a run without `--count` or `--seconds`.
 const RUN_DEFAULT: Duration = Duration::from_secs(10);
-/// Room that a message needs for the time of its publish.
+/// Minimum payload size in bytes: enough for a publish timestamp.
 const SIZE_MIN: u64 = 8;
-/// What fits into a message with its fields on the compatible wire.
+/// Maximum payload size in bytes that fits a message of the compatible API.
 const SIZE_MAX: u64 = (4 << 20) - (64 << 10);
 
-/// What is sent, how much of it at a time, and how the report looks.
+/// Flags for message size, concurrency and report format.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Load {
     /// Size of a payload, in bytes
@@ -39,7 +39,7 @@ pub struct Load {
         value_parser = clap::value_parser!(u32).range(1..=100_000)
     )]
     pub in_flight: u32,
-    /// Connections that publish
+    /// Number of publishing connections
     #[arg(
         long,
         value_name = "N",
@@ -47,11 +47,11 @@ pub struct Load {
         value_parser = clap::value_parser!(u32).range(1..=1_000)
     )]
     pub connections: u32,
-    /// Native wire: send batches of this many messages, waiting a little for the last of them
+    /// Native protocol: send batches of this many messages, lingering briefly to fill them
     /// [default: whatever waits goes]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16_384))]
     pub batch: Option<u32>,
-    /// Messages sent before the clock starts
+    /// Number of warm-up messages sent before measuring
     #[arg(long, value_name = "N", default_value_t = 5_000)]
     pub warm_up: u64,
     /// How to print the report
@@ -60,17 +60,16 @@ pub struct Load {
 }
 
 impl Load {
-    /// The payload of every message.
+    /// Returns a filler payload of the configured size.
     pub fn payload(&self) -> bytes::Bytes {
         vec![b'd'; self.size_bytes()].into()
     }
 
-    /// Size of a payload.
     pub fn size_bytes(&self) -> usize {
         usize::try_from(self.size).expect("within SIZE_MAX")
     }
 
-    /// How many of the messages in flight connection `index` has.
+    /// Returns connection `index`'s share of the in-flight messages, at least 1.
     pub fn in_flight_of(&self, index: u32) -> usize {
         let share = self.in_flight / self.connections;
         let rest = u32::from(index < self.in_flight % self.connections);
@@ -78,10 +77,10 @@ impl Load {
     }
 }
 
-/// How long a run goes on.
+/// Flags that limit a run by message count or duration.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct Extent {
-    /// How many messages
+    /// Number of messages
     #[arg(
         long,
         value_name = "N",
@@ -89,12 +88,12 @@ pub struct Extent {
         value_parser = clap::value_parser!(u64).range(1..)
     )]
     pub count: Option<u64>,
-    /// How long [default: 10]
+    /// Duration of the run [default: 10]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: Option<u64>,
 }
 
-/// The broker that is measured.
+/// Flags that select the broker and topic under test.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Subject {
     #[command(flatten)]
@@ -102,46 +101,39 @@ pub struct Subject {
     /// The topic [default: a new one]
     #[arg(short, long, value_name = "TOPIC")]
     pub topic: Option<String>,
-    /// Make the topic a reliable one; this is the default
+    /// Create the topic as reliable; this is the default
     #[arg(long, conflicts_with = "non_reliable")]
     reliable: bool,
-    /// Make the topic a non-reliable one
+    /// Create the topic as non-reliable
     #[arg(long)]
     non_reliable: bool,
-    /// Make the topic for this: realtime (in memory), event_stream (a crash loses nothing),
-    /// task_queue or audit_log (a loss of power loses nothing)
+    /// Create the topic with this intent: realtime (in memory), event_stream (survives a crash),
+    /// task_queue or audit_log (survive a power loss)
     #[arg(long, value_name = "INTENT", conflicts_with_all = ["reliable", "non_reliable"])]
     pub intent: Option<String>,
-    /// Where the broker's administration is, if it has a port of its own
+    /// The broker's admin address, if it has a separate one
     #[arg(long, value_name = "URL", env = "DANUBE_ADMIN_ENDPOINT")]
     endpoint: Option<String>,
-    /// The protocol to speak
+    /// Client protocol
     #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
     pub wire: Wire,
-    /// The broker's process id: the report shows its CPU time and memory [default: whoever
-    /// listens at the client address on this machine]
+    /// The broker's process id, for reporting its CPU time and memory; by default the local process
+    /// that listens on the client address
     #[arg(long, value_name = "PID")]
     pub pid: Option<u32>,
-    /// What is to be removed after the run.
+    /// Topics and schema subjects to delete after the run.
     #[arg(skip)]
     pub made: Made,
 }
 
 impl Subject {
-    /// Asks the broker as an administrator.
-    ///
-    /// # Errors
-    /// As [`Broker::target`].
+    /// Returns an admin session for the broker under test.
     pub fn administration(&self) -> Result<Session, Failure> {
         let service_addr = self.endpoint.clone().or_else(|| self.broker.service_addr.clone());
         Ok(Broker { service_addr, ..self.broker.clone() }.target()?.session())
     }
 
-    /// The topic, or a new name; made if there is an intent for it.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) for a malformed name or intent, and what the
-    /// broker said.
+    /// Returns `--topic` or a new unique name, and creates the topic if `--intent` is set.
     pub async fn make_topic(&self) -> Result<TopicName, Failure> {
         let topic = match &self.topic {
             Some(topic) => TopicName::parse(topic)?,
@@ -157,15 +149,12 @@ impl Subject {
         Ok(topic)
     }
 
-    /// The same broker, with a new topic for `intent`.
+    /// Returns a copy of these flags that selects a new topic with `intent`.
     pub fn with_intent(&self, intent: &str) -> Subject {
         Subject { topic: None, intent: Some(intent.to_owned()), ..self.clone() }
     }
 
-    /// Makes `topic` for the intent.
-    ///
-    /// # Errors
-    /// As [`make_topic`](Self::make_topic).
+    /// Creates `topic` with the configured intent.
     pub async fn make(&self, session: &Session, topic: &str) -> Result<(), Failure> {
         if let Some(intent) = &self.intent {
             Intent::parse(intent)?;
@@ -181,29 +170,29 @@ impl Subject {
             .map_err(|status| channel::failure(&format!("topic `{topic}` cannot be made"), &status))
     }
 
-    /// Whether the topic is to be a reliable one.
+    /// Returns whether the benchmark topic stores its messages on disk.
     pub fn is_reliable(&self) -> bool {
         let intent = self.intent.as_deref().and_then(|intent| Intent::parse(intent).ok());
         match intent {
-            // The only one that keeps nothing.
+            // Only `realtime` stores nothing.
             Some(intent) => intent != Intent::Realtime,
             None => !self.non_reliable,
         }
     }
 
-    /// The broker's process, given or found.
+    /// Returns the broker's process id: `--pid`, or the local process that listens on its address.
     pub fn process(&self) -> Option<u32> {
         self.pid.or_else(|| process::listening_at(self.broker.address()))
     }
 }
 
-/// A name that nothing has yet.
+/// Returns a unique name with the prefix `what`.
 pub fn fresh(what: &str) -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     format!("{what}-{}-{}", compat::unix_ms(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Deals out the messages of a run until it is over. Shared by all connections.
+/// Hands out message numbers to all connections until the run's count or deadline is reached.
 #[derive(Debug)]
 pub struct Pace {
     count: u64,
@@ -212,23 +201,23 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// A run of `count` messages.
+    /// Creates a limit of `count` messages.
     pub fn of_count(count: u64) -> Pace {
         Pace { count, end: None, taken: AtomicU64::new(0) }
     }
 
-    /// A run of this length, which starts now.
+    /// Creates a limit that expires `length` from now.
     pub fn for_time(length: Duration) -> Pace {
         Pace { end: Some(Instant::now() + length), ..Pace::of_count(u64::MAX) }
     }
 
-    /// A part of `whole`: up to `count` of the messages that are left of it.
+    /// Takes up to `count` of the messages remaining in `whole` as a separate limit.
     pub fn part_of(whole: &Pace, count: u64) -> Pace {
         let taken = (0..count).take_while(|_| whole.take().is_some()).count();
         Pace::of_count(taken as u64)
     }
 
-    /// A run as the flags say, which starts now.
+    /// Creates the limit given by `--count` or `--seconds`, starting now.
     pub fn starting_now(extent: Extent) -> Pace {
         match extent.count {
             Some(count) => Pace::of_count(count),
@@ -236,7 +225,7 @@ impl Pace {
         }
     }
 
-    /// The number of the next message, from 0; `None` when the run is over.
+    /// Returns the next message number, from 0, or `None` when the run is over.
     pub fn take(&self) -> Option<u64> {
         if self.end.is_some_and(|end| Instant::now() >= end) {
             return None;

@@ -1,6 +1,5 @@
-//! What a run makes on a broker, and taking it away again.
-//!
-//! Law: only what a run itself gave a name is removed. What cannot be is told, and fails no run.
+//! Tracks and deletes the topics and schema subjects that a benchmark created. Only names that the
+//! run generated are deleted, and a failed deletion is only a warning.
 
 use crate::channel::call;
 use danube_core::TopicName;
@@ -11,14 +10,14 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use std::sync::{Arc, Mutex, PoisonError};
 use tonic::{Code, Status};
 
-/// Topics that are removed at a time.
+/// Maximum number of concurrent deletions.
 const REMOVED_AT_ONCE: usize = 64;
 
-/// What a run made; all clones are one list.
+/// The resources that a benchmark run created. Clones share one list.
 #[derive(Debug, Clone, Default)]
 pub struct Made(Arc<Mutex<Vec<What>>>);
 
-/// One thing that was made.
+/// A broker resource to delete after the run.
 #[derive(Debug)]
 enum What {
     Topic(TopicName),
@@ -27,12 +26,12 @@ enum What {
 }
 
 impl Made {
-    /// Remembers a topic with a new name, whoever makes it.
+    /// Records a topic whose name the run generated, for later deletion.
     pub fn topic(&self, name: &TopicName) {
         self.push(What::Topic(name.clone()));
     }
 
-    /// Remembers a schema subject with one version.
+    /// Records a schema subject with one version, for later deletion.
     pub fn subject(&self, name: &str) {
         self.push(What::Subject(name.to_owned()));
     }
@@ -41,12 +40,12 @@ impl Made {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(what);
     }
 
-    /// Removes all of it.
+    /// Deletes all recorded topics and schema subjects.
     pub async fn remove(&self, session: &Session) {
         let made = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let (topics, subjects): (Vec<_>, Vec<_>) =
             made.into_iter().partition(|what| matches!(what, What::Topic(_)));
-        // A subject stays as long as a topic uses it.
+        // Topics go first: a subject cannot be deleted while a topic uses it.
         for what in [topics, subjects] {
             let removing = stream::iter(&what).map(|what| what.remove(session));
             let removed: Result<Vec<()>, _> =
@@ -68,7 +67,7 @@ impl What {
                 gone(removed.map(|_| ()), subject)
             }
             What::Topic(topic) => {
-                // The second one is there where the intent has dead letters.
+                // Some intents also create a dead-letter topic.
                 for name in [topic.to_string(), topic.dead_letter()?.to_string()] {
                     let request = TopicRequest { name: name.clone() };
                     let removed = call(session.topics().await?.delete_topic(request)).await;
@@ -80,7 +79,7 @@ impl What {
     }
 }
 
-/// One that is not there is as good as removed.
+/// Converts a deletion result, treating "not found" as success.
 fn gone(removed: Result<(), Status>, name: &str) -> Result<(), OpError> {
     match removed {
         Err(status) if status.code() != Code::NotFound => {

@@ -1,13 +1,8 @@
-//! `danube bench`: drives a broker over either wire and says how fast it was.
+//! `danube bench`: throughput and latency benchmarks over either client protocol.
 //!
-//! Publishes are pipelined: a fixed number is in flight on each connection, with the client library
-//! on the native wire and the plain generated client on the compatible one. `suite` runs all
-//! workloads and prints a table. `echo` measures a bare gRPC server in a process of its own with the same
-//! messages, so that a broker can be held against what the wire alone costs on this machine.
-//! `log` measures the log engine without a network, against the disk's own limits.
-//!
-//! Law: what is not measured (connecting, warm-up, filling a topic) is over before the clock
-//! starts, and a run with a refused call gives an error, not a number. What a run made is removed after it.
+//! Publishes are pipelined, using the SDK for the native protocol and the generated gRPC client for
+//! the compatible API. Connecting, warm-up and pre-filling are not timed. A rejected request fails
+//! the run, and created topics are deleted afterwards.
 
 mod consume;
 mod drive;
@@ -36,7 +31,7 @@ use crate::failure::Failure;
 use crate::signals::Signals;
 use load::Subject;
 
-/// Measure a broker
+/// Run benchmarks
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
@@ -45,19 +40,19 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Workload {
-    /// Publish, and measure until the acknowledgement
+    /// Measure publish throughput and acknowledgement latency
     Publish(publish::Arguments),
     /// Fill a subscription, then measure how fast it is received and acknowledged
     Consume(consume::Arguments),
-    /// Publish and receive at the same time, and measure from one end to the other
+    /// Publish and consume at the same time, and measure end-to-end latency
     E2e(e2e::Arguments),
-    /// Publish once, receive many times, and measure deliveries
+    /// Publish to many subscriptions, and measure deliveries
     Fanout(fanout::Arguments),
-    /// Publish and work at the same time, each message to one of several workers
+    /// Measure a work queue in which each message goes to one of several workers
     Queue(queue::Arguments),
-    /// Publish one message to each of many topics, again and again
+    /// Publish to many topics in round-robin order
     Topics(topics::Arguments),
-    /// Ask a worker, and measure until its reply
+    /// Measure request-reply latency through a worker
     Request(request::Arguments),
     /// Run all workloads and print a table of them
     Suite(suite::Arguments),
@@ -65,18 +60,15 @@ enum Workload {
     Echo(echo::Arguments),
     /// Measure the log engine without a network, against the disk's own limits
     Log(log::Arguments),
-    /// The server of `echo`
+    /// Child process that serves `bench echo`
     #[command(hide = true)]
     EchoServer,
-    /// A part of `log` that wants a process of its own
+    /// Child process of `bench log` that opens a log of idle topics
     #[command(hide = true)]
     LogIdle(log::IdleArguments),
 }
 
-/// Runs one workload and prints its report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs one workload, prints its report, and deletes the topics that it created.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Some(subject) = arguments.workload.subject().cloned() else {
         return measure(arguments.workload).await;
@@ -91,7 +83,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 }
 
 impl Workload {
-    /// The broker that it needs, if any.
+    /// Returns the broker flags, or `None` if the workload needs no broker.
     fn subject(&self) -> Option<&Subject> {
         match self {
             Workload::Publish(arguments) => Some(&arguments.subject),

@@ -1,7 +1,5 @@
-//! A producer that is measured, on either wire.
-//!
-//! Law: no more messages are unanswered than the load says, and a message's time counts from the
-//! call that publishes it.
+//! The benchmark producer for either protocol. It bounds the messages in flight and times each from
+//! its publish call.
 
 use super::drive::{STALL_MAX, stalled};
 use super::lane::Lane;
@@ -18,30 +16,24 @@ use futures::stream::FuturesUnordered;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// A batch that is to have a given size waits this long for its last message.
+/// How long the producer waits to fill a batch when `--batch` is set.
 const BATCH_LINGER: Duration = Duration::from_millis(5);
 
-/// A producer on either wire.
+/// A benchmark producer on either protocol.
 #[derive(Debug)]
 pub enum Outlet {
-    /// Streams of batches, of so many messages if somebody says.
+    /// A native producer and the `--batch` size, if given.
     Native(Producer, Option<u32>),
-    /// One call per message.
+    /// A producer on the compatible API, with one RPC per message.
     Compatible(Box<Lane>),
 }
 
-/// One producer per connection on `topic`.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Opens one producer on `topic` for each connection of `load`.
 pub async fn outlets(subject: &Subject, topic: &str, load: &Load) -> Result<Vec<Outlet>, Failure> {
     outlets_of(subject, topic, load, None).await
 }
 
-/// As [`outlets`], and their messages follow `schema`.
-///
-/// # Errors
-/// As [`outlets`].
+/// Opens one producer on `topic` per connection, tagging messages with `schema` if given.
 pub async fn outlets_of(
     subject: &Subject,
     topic: &str,
@@ -67,20 +59,14 @@ pub async fn outlets_of(
     Ok(outlets)
 }
 
-/// A client of the native wire.
-///
-/// # Errors
-/// That the broker cannot be reached.
+/// Connects an SDK client. `topic` is used only in the error message.
 pub async fn client(subject: &Subject, topic: &str) -> Result<Client, Failure> {
     let connected = subject.broker.target()?.client().connect().await;
     connected.map_err(|error| wire::failure(&format!("no producer on topic `{topic}`"), &error))
 }
 
 impl Outlet {
-    /// A producer of `client`.
-    ///
-    /// # Errors
-    /// What the broker said, or that it cannot be reached.
+    /// Opens a native producer on `topic` with an existing client.
     pub async fn open(
         client: &Client,
         subject: &Subject,
@@ -115,10 +101,8 @@ impl Outlet {
         opened.map(|producer| Outlet::Native(producer, load.batch)).map_err(failed)
     }
 
-    /// Publishes until the source ends and everything is answered. Returns how many messages.
-    ///
-    /// # Errors
-    /// The first refusal.
+    /// Publishes until `source` ends and all messages are acknowledged, and returns their number.
+    /// Fails on the first rejection.
     pub async fn run(
         &self,
         in_flight: usize,
@@ -135,7 +119,7 @@ impl Outlet {
     }
 }
 
-/// Messages that are not answered, and when they were published.
+/// A message or batch awaiting acknowledgement, with its publish time.
 struct Waiting {
     at: Instant,
     count: u32,
@@ -148,7 +132,7 @@ enum Promise {
 }
 
 impl Waiting {
-    /// Until the answer is there.
+    /// Waits for the broker's acknowledgement.
     async fn answered(&mut self) -> Result<(), danube_sdk::Error> {
         match &mut self.receipt {
             Promise::One(receipt) => receipt.await.map(drop),
@@ -157,7 +141,7 @@ impl Waiting {
     }
 }
 
-/// Publishes one by one or, if there is a number, so many together.
+/// Publishes over the native protocol, singly or in batches of `batch` messages.
 async fn stream(
     (producer, batch): (&Producer, Option<u32>),
     in_flight: usize,
@@ -166,7 +150,7 @@ async fn stream(
     progress: &Progress,
 ) -> Result<u64, Failure> {
     let refused = |error| wire::failure("a publish was refused", &error);
-    // Answered in order, so it is enough to wait for the oldest.
+    // Acks arrive in order, so it is enough to wait for the oldest.
     let mut waiting: VecDeque<Waiting> = VecDeque::with_capacity(in_flight.min(1 << 16));
     let (mut sent, mut under_way, mut more) = (0, 0, true);
     while more || !waiting.is_empty() {

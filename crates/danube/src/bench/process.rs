@@ -8,19 +8,18 @@ use std::net::{IpAddr, Ipv4Addr};
 /// on every Linux (`USER_HZ`, see proc(5)).
 const CPU_TICK_MS: u64 = 10;
 
-/// What a process used.
+/// CPU time and memory use of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
     /// CPU time during the run, in milliseconds.
     pub cpu_ms: u64,
     /// Memory at the end of the run, in KiB.
     pub resident_kib: u64,
-    /// Most memory since the process started, in KiB.
+    /// Peak resident memory since the process started, in KiB.
     pub peak_kib: u64,
 }
 
 impl Usage {
-    /// For people.
     pub fn text(&self) -> String {
         let mib = |kib: u64| kib as f64 / 1024.0;
         format!(
@@ -31,7 +30,6 @@ impl Usage {
         )
     }
 
-    /// For programs.
     pub fn document(&self) -> Value {
         json!({
             "cpu_seconds": self.cpu_ms as f64 / 1e3,
@@ -41,7 +39,7 @@ impl Usage {
     }
 }
 
-/// A process that is looked at before and after a run.
+/// Measures a process's resource use over a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Watch {
     pid: u32,
@@ -49,10 +47,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Starts to watch; `None` without a process id.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) when there is no such process.
+    /// Records the process's CPU time so far. Returns `None` without a `pid`, and a usage error if
+    /// no such process exists.
     pub fn start(pid: Option<u32>) -> Result<Option<Watch>, Failure> {
         pid.map(|pid| {
             let now = look(pid).ok_or_else(|| {
@@ -65,15 +61,15 @@ impl Watch {
         .transpose()
     }
 
-    /// What it used since; `None` when it is gone.
+    /// Returns the resource use since the start, or `None` if the process has exited.
     pub fn end(self) -> Option<Usage> {
         let now = look(self.pid)?;
         Some(Usage { cpu_ms: now.cpu_ms.saturating_sub(self.cpu_ms_before), ..now })
     }
 }
 
-/// The process on this machine that listens at `url`, if that is a loopback address and its owner
-/// may be looked at.
+/// Returns the id of the local process that listens at `url`, if the address is loopback and its
+/// `/proc` entry is readable.
 pub fn listening_at(url: &str) -> Option<u32> {
     let authority = url.rsplit("://").next()?.trim_end_matches('/');
     let (host, port) = authority.rsplit_once(':')?;
@@ -96,7 +92,7 @@ pub fn listening_at(url: &str) -> Option<u32> {
     })
 }
 
-/// The inode of the socket that listens on `port`, from one of the tables of proc(5).
+/// Returns the inode of the socket listening on `port`, from a `/proc/net/tcp` table.
 fn listener(table: &str, port: u16) -> Option<&str> {
     const LISTENING: &str = "0A";
     let port = format!(":{port:04X}");
@@ -118,7 +114,8 @@ fn look(pid: u32) -> Option<Usage> {
     })
 }
 
-/// User and system time. The name in parentheses may itself contain spaces and parentheses.
+/// Parses user plus system time from `/proc/PID/stat`. The process name in it may contain spaces
+/// and parentheses.
 fn cpu_ms(stat: &str) -> Option<u64> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);

@@ -1,4 +1,4 @@
-//! `danube bench publish`: from the call to the acknowledgement.
+//! `danube bench publish`: measures publish throughput and acknowledgement latency.
 
 use super::drive::drive;
 use super::echo;
@@ -12,10 +12,10 @@ use crate::output;
 use serde_json::json;
 use std::sync::Arc;
 
-/// How long one turn of one topic takes with `--compare-schema`, when nobody says.
+/// Default duration of each round of `--compare-schema`.
 const SCHEMA_ROUND_SECONDS: u64 = 2;
 
-/// Publish, and measure until the acknowledgement
+/// Measure publish throughput and acknowledgement latency
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -24,7 +24,7 @@ pub struct Arguments {
     extent: Extent,
     #[command(flatten)]
     load: Load,
-    /// Publish to so many new topics in turn
+    /// Publish to this many new topics in round-robin order
     #[arg(
         long,
         value_name = "N",
@@ -36,15 +36,12 @@ pub struct Arguments {
     /// Measure a bare gRPC echo first, with the same load, and print the ratio
     #[arg(long)]
     compare_echo: bool,
-    /// Publish to two topics by turns, one of which enforces a schema, and print the ratio
+    /// Alternate between a plain topic and one that enforces a schema, and print the ratio
     #[arg(long, conflicts_with_all = ["compare_echo", "topic", "count", "pid"])]
     compare_schema: bool,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, extent, load, topics, compare_echo, compare_schema } = arguments;
     if topics > 1 {
@@ -71,10 +68,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     output::print(load.output, &document, &text)
 }
 
-/// Measures, after a warm-up.
-///
-/// # Errors
-/// As [`run`].
+/// Warms up, then measures publishing to one topic.
 pub async fn measure(subject: &Subject, extent: Extent, load: &Load) -> Result<Report, Failure> {
     let topic = subject.make_topic().await?;
     let outlets = outlets(subject, topic.as_str(), load).await?;

@@ -1,7 +1,5 @@
-//! `danube bench queue`: several producers and several workers at once, on one topic or on many, each message
-//! to one worker.
-//!
-//! The clock stops when every message was received and acknowledged.
+//! `danube bench queue`: concurrent producers and workers on one or many topics, each message going
+//! to one worker. Timing ends when all messages are acknowledged.
 
 use super::drive::{STALL_MAX, drive_from};
 use super::inlet::{Inlet, Prepared};
@@ -20,19 +18,19 @@ use std::time::Instant;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// Handfuls of messages that wait to be counted.
+/// Capacity, in batches, of the channel from the workers to the message counter.
 const COUNTED_MAX: usize = 1_024;
-/// Consumers that are opened at a time.
+/// Maximum number of consumers opened concurrently.
 const OPENED_AT_ONCE: usize = 64;
 
-/// Publish and work at the same time, each message to one of several workers
+/// Measure a work queue in which each message goes to one of several workers
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
     pub subject: Subject,
     #[command(flatten)]
     load: Load,
-    /// How many messages
+    /// Number of messages
     #[arg(
         long,
         value_name = "N",
@@ -40,7 +38,7 @@ pub struct Arguments {
         value_parser = clap::value_parser!(u64).range(1..)
     )]
     count: u64,
-    /// Workers of the subscription
+    /// Number of workers on the subscription
     #[arg(
         long,
         value_name = "N",
@@ -48,7 +46,7 @@ pub struct Arguments {
         value_parser = clap::value_parser!(u32).range(1..=1_000)
     )]
     workers: u32,
-    /// So many new topics: each connection publishes to all of them in turn
+    /// Number of new topics; each connection publishes to all of them in round-robin order
     #[arg(
         long,
         value_name = "N",
@@ -62,10 +60,7 @@ pub struct Arguments {
     consumers_by_pattern: bool,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, load, count, workers, topics, consumers_by_pattern } = arguments;
     if topics == 1 {
@@ -76,7 +71,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         .print(load.output)
 }
 
-/// Measures over many topics.
+/// Measures a work queue spread over many topics.
 async fn measure_many(
     subject: &Subject,
     load: &Load,
@@ -126,10 +121,7 @@ async fn measure_many(
     Ok(Report { setting, size: load.size, ..report })
 }
 
-/// Measures.
-///
-/// # Errors
-/// As [`run`].
+/// Measures a work queue on a single topic.
 pub async fn measure(
     subject: &Subject,
     load: &Load,
@@ -158,7 +150,7 @@ pub async fn measure(
     Ok(Report { setting, size: load.size, ..report })
 }
 
-/// Publishes and works until all `count` messages were received and acknowledged.
+/// Runs the publishers and workers until all `count` messages are received and acknowledged.
 async fn work_off<P>(
     subject: &Subject,
     count: u64,
@@ -194,7 +186,7 @@ where
         seen
     };
     let (published, seen) = tokio::join!(publishing, seeing);
-    // Nobody listens any more only when all workers have failed.
+    // The send fails only if all workers have already failed.
     let _ = all_came.send(true);
     let mut acked = Latencies::new();
     while let Some(ended) = working.join_next().await {

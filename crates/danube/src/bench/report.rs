@@ -1,4 +1,4 @@
-//! What a run is summed up as, and what is seen while it goes on.
+//! Benchmark reports, latency histograms and the progress display.
 
 use super::process::Usage;
 use crate::failure::Failure;
@@ -9,39 +9,38 @@ use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// Longest time that is told apart, in microseconds.
+/// Largest latency that the histogram can record, in microseconds.
 const LATENCY_MAX_US: u64 = 60_000_000;
-/// The percentiles of a report.
+/// The latency percentiles that a report shows.
 const PERCENTILES: [(&str, f64); 4] =
     [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9)];
 
-/// Times in microseconds, exact to three digits.
+/// Histogram of latencies in microseconds, with three significant digits.
 #[derive(Debug)]
 pub struct Latencies(Histogram<u64>);
 
 impl Latencies {
-    /// No times yet.
     pub fn new() -> Latencies {
         Latencies(Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("constant bounds"))
     }
 
-    /// Takes one time; one above the limit counts as the limit.
+    /// Records one latency, clamped to the histogram's range.
     pub fn record(&mut self, time: Duration) {
         self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// Takes the same time for `count` messages.
+    /// Records the same latency for `count` messages.
     pub fn record_many(&mut self, time: Duration, count: u64) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX).clamp(1, LATENCY_MAX_US);
         self.0.record_n(us, count).expect("within the bounds");
     }
 
-    /// Takes all times of another.
+    /// Merges the samples of `other` into this histogram.
     pub fn add(&mut self, other: &Latencies) {
         self.0.add(&other.0).expect("the same bounds");
     }
 
-    /// How many times there are.
+    /// Returns the number of recorded samples.
     pub fn count(&self) -> u64 {
         self.0.len()
     }
@@ -50,32 +49,32 @@ impl Latencies {
 /// The result of one run.
 #[derive(Debug)]
 pub struct Report {
-    /// What was done, such as `publish`.
+    /// Workload name, such as `publish`.
     pub name: &'static str,
     /// How many messages were measured.
     pub messages: u64,
-    /// Messages that never came, where somebody counts.
+    /// Number of messages never delivered, if the workload tracks that.
     pub lost: Option<u64>,
-    /// Messages that came twice, where somebody counts.
+    /// Number of duplicate deliveries, if the workload tracks that.
     pub duplicates: Option<u64>,
-    /// How long it took to prepare, where that is of interest.
+    /// Untimed setup duration, if the workload reports it.
     pub setup: Option<Duration>,
-    /// With what: topic, connections, in flight; in words.
+    /// Description of the run's topic, connections and in-flight limit.
     pub setting: String,
     /// Size of a payload, in bytes.
     pub size: u64,
-    /// The times of all measured messages.
     pub latencies: Latencies,
-    /// What the times are, such as `publish to acknowledgement`.
+    /// Description of the interval that the latencies measure, such as
+    /// `publish to acknowledgement`.
     pub latency_of: &'static str,
-    /// How long it took.
+    /// Duration of the measured part of the run.
     pub elapsed: Duration,
-    /// What the server used, where its process is known.
+    /// The server's CPU and memory use, if its process id is known.
     pub usage: Option<Usage>,
 }
 
 impl Report {
-    /// One of nothing yet.
+    /// Creates an empty report for the workload `name`.
     pub fn new(name: &'static str) -> Report {
         Report {
             name,
@@ -92,28 +91,28 @@ impl Report {
         }
     }
 
-    /// Messages per second.
+    /// Returns the throughput in messages per second.
     pub fn rate(&self) -> f64 {
         self.messages as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// CPU time of the server per message, in microseconds.
+    /// Returns the server's CPU time per message, in microseconds.
     pub fn cpu_us_per_message(&self) -> Option<f64> {
         let usage = self.usage.as_ref()?;
         Some(usage.cpu_ms as f64 * 1e3 / self.messages as f64)
     }
 
-    /// A percentile of the times, in milliseconds.
+    /// Returns a latency percentile in milliseconds.
     pub fn percentile_ms(&self, percentile: f64) -> f64 {
         self.latencies.0.value_at_percentile(percentile) as f64 / 1e3
     }
 
-    /// Payload bytes per second, in millions.
+    /// Returns the payload throughput in MB/s.
     pub fn megabytes_per_second(&self) -> f64 {
         self.rate() * self.size as f64 / 1e6
     }
 
-    /// Three or four lines for people.
+    /// Renders the report as text.
     pub fn text(&self) -> String {
         let histogram = &self.latencies.0;
         let mut text = format!(
@@ -144,7 +143,7 @@ impl Report {
         text
     }
 
-    /// The same for programs; times in microseconds.
+    /// Renders the report as JSON, with latencies in microseconds.
     pub fn document(&self) -> Value {
         let histogram = &self.latencies.0;
         let mut latencies = json!({ "max": histogram.max() });
@@ -169,16 +168,12 @@ impl Report {
         })
     }
 
-    /// Prints it on stdout.
-    ///
-    /// # Errors
-    /// As [`output::line`].
     pub fn print(&self, format: Format) -> Result<(), Failure> {
         output::print(format, &self.document(), &self.text())
     }
 }
 
-/// Microseconds in the unit a person would use.
+/// Formats microseconds as µs, ms or s, depending on magnitude.
 fn time(us: u64) -> String {
     match us {
         0..=999 => format!("{us} µs"),
@@ -187,12 +182,12 @@ fn time(us: u64) -> String {
     }
 }
 
-/// A count that is seen on stderr while a run goes on, where somebody watches.
+/// A live message counter on stderr, shown only on a terminal.
 #[derive(Debug, Clone)]
 pub struct Progress(Option<ProgressBar>);
 
 impl Progress {
-    /// A count of what `doing` says, such as `publishing`.
+    /// Creates a counter labelled `doing`, such as `publishing`.
     pub fn new(doing: &'static str) -> Progress {
         if !std::io::stderr().is_terminal() {
             return Progress(None);
@@ -204,24 +199,22 @@ impl Progress {
         Progress(Some(bar))
     }
 
-    /// Nothing is seen.
+    /// Creates a counter that displays nothing.
     pub fn none() -> Progress {
         Progress(None)
     }
 
-    /// One message more.
     pub fn one_more(&self) {
         self.more(1);
     }
 
-    /// So many messages more.
     pub fn more(&self, count: u64) {
         if let Some(bar) = &self.0 {
             bar.inc(count);
         }
     }
 
-    /// Takes it off the screen.
+    /// Removes the counter from the terminal.
     pub fn finish(&self) {
         if let Some(bar) = &self.0 {
             bar.finish_and_clear();

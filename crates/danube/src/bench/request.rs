@@ -1,4 +1,5 @@
-//! `danube bench request`: from a request to its reply, by way of a worker that answers at once.
+//! `danube bench request`: measures request-reply latency through a worker that replies
+//! immediately.
 
 use super::drive::STALL_MAX;
 use super::load::{Extent, Load, Pace, Subject, fresh};
@@ -11,7 +12,7 @@ use danube_sdk::{Client, Error, Outcome, Task};
 use futures::future::try_join_all;
 use std::time::Instant;
 
-/// Ask a worker, and measure until its reply
+/// Measure request-reply latency through a worker
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -22,13 +23,11 @@ pub struct Arguments {
     load: Load,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let output = arguments.load.output;
-    // On a thread of the runtime: waking the program's first thread for each reply would be measured too.
+    // Run on a runtime worker thread. On the main thread, each reply's wake-up would add to the
+    // latency.
     tokio::spawn(measure(arguments)).await.expect("it does not panic")?.print(output)
 }
 
@@ -68,7 +67,7 @@ async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Repor
     })
 }
 
-/// Each caller makes one request after the other.
+/// Sends sequential requests from each client concurrently, and returns their latencies.
 async fn call(
     callers: &[Client],
     (topic, replies): (&str, &str),

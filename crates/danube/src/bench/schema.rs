@@ -1,7 +1,8 @@
-//! What `enforce` costs a publish: two topics of one broker, one of them with a schema, by turns.
+//! Measures the cost of schema enforcement by publishing alternately to a plain and an enforcing
+//! topic.
 //!
-//! Rounds alternate, so that whatever else the machine does falls on both; the median of the ratios
-//! is the answer. Law: the messages of both topics differ in nothing but schema id and version.
+//! The messages differ only in schema id and version. Alternating spreads background load over
+//! both, and the result is the median ratio.
 
 use super::drive::drive;
 use super::load::{Load, Pace, Subject};
@@ -18,13 +19,10 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Turns of each topic.
+/// Number of measurement rounds per topic.
 const ROUNDS: usize = 10;
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the comparison and prints the report.
 pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Failure> {
     let broker = subject.broker.target()?;
     let name = format!("bench-{}", compat::unix_ms());
@@ -35,7 +33,7 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
     subject.made.subject(&name);
     let shared = |outlets: Vec<Outlet>| outlets.into_iter().map(Arc::new).collect::<Vec<_>>();
     let plain = shared(outlets(subject, &topic("plain"), load).await?);
-    // Its first producers make the topic.
+    // Opening producers creates the topic.
     drop(outlets(subject, &topic("enforced"), load).await?);
     let tag = enforce(&broker, &name, &topic("enforced")).await?;
     let enforced = shared(outlets_of(subject, &topic("enforced"), load, Some(&tag)).await?);
@@ -47,7 +45,7 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
         drive(each, load, Pace::of_count(load.warm_up), &progress).await?;
     }
     for round in 0..ROUNDS {
-        // Which of the two goes first changes too.
+        // Also alternate which topic goes first.
         let (first, second) = match round % 2 {
             0 => (&plain, &enforced),
             _ => (&enforced, &plain),
@@ -90,7 +88,7 @@ fn median(mut figures: Vec<f64>) -> f64 {
     figures.get(middle).copied().unwrap_or_default()
 }
 
-/// Registers a schema and has the topic enforce it; answers what messages carry.
+/// Registers a schema, makes `topic` enforce it, and returns the tag that messages must carry.
 async fn enforce(broker: &Target, subject: &str, topic: &str) -> Result<SchemaTag, Failure> {
     let mut registry = SchemaRegistryClient::new(broker.connect().await?);
     let doing = format!("topic `{topic}` cannot enforce a schema");

@@ -1,10 +1,7 @@
-//! What a connection publishes, and when.
+//! Generates benchmark payloads, optionally at a fixed rate.
 //!
-//! A payload can carry when it was meant to be sent and its number, so that whoever receives it
-//! knows its age and what is missing.
-//!
-//! Law: with a rate, a message is due at its time whatever became of those before it, and its age
-//! counts from then.
+//! A stamped payload carries its send time and sequence number, so the receiver can measure latency
+//! and loss. At a fixed rate the stamp is the scheduled time, which avoids coordinated omission.
 
 use super::load::Pace;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,44 +9,45 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, mpsc};
 
-/// Bytes of the time and the number at the front of a stamped payload.
+/// Length in bytes of the timestamp and sequence number that begin a stamped payload.
 pub const STAMP_LEN: usize = 16;
-/// Messages that are due and wait to be published.
+/// Maximum number of scheduled messages waiting to be published.
 const DUE_MAX: usize = 65_536;
 
-/// What one connection publishes.
+/// Payload generator for one connection.
 #[derive(Debug)]
 pub struct Source {
     pace: Arc<Pace>,
     payload: Bytes,
-    /// The time from which ages count.
+    /// Reference time for payload timestamps; `None` if payloads are not stamped.
     epoch: Option<Instant>,
-    /// One for each message that may be under way, given back by whoever receives it.
+    /// One permit per message allowed in flight; the receiver returns it on arrival.
     permits: Option<Arc<Semaphore>>,
     due: Option<mpsc::Receiver<Duration>>,
 }
 
 impl Source {
-    /// The same payload as often as `pace` has it.
+    /// Creates a source that repeats `payload` until `pace` ends the run.
     pub fn new(pace: Arc<Pace>, payload: Bytes) -> Source {
         Source { pace, payload, epoch: None, permits: None, due: None }
     }
 
-    /// Payloads carry their time since `epoch`, and their number.
+    /// Stamps each payload with its time since `epoch` and its sequence number.
     pub fn stamped(self, epoch: Instant) -> Source {
         Source { epoch: Some(epoch), ..self }
     }
 
-    /// A message waits for a permit.
+    /// Makes each message wait for one of `permits`.
     pub fn limited(self, permits: Arc<Semaphore>) -> Source {
         Source { permits: Some(permits), ..self }
     }
 
-    /// Messages are due `rate` times a second from now on. Ends by itself when this value goes.
+    /// Schedules `rate` messages per second from now. The timer thread exits when the source is
+    /// dropped.
     pub fn paced(self, rate: u32, epoch: Instant) -> Source {
         let (tell, due) = mpsc::channel(DUE_MAX);
         let begin = epoch.elapsed();
-        // A thread, because a runtime's timers are too coarse.
+        // Use a thread, because tokio's timers are too coarse.
         std::thread::spawn(move || {
             for number in 0_u64.. {
                 let at = begin + Duration::from_nanos(number * 1_000_000_000 / u64::from(rate));
@@ -64,7 +62,7 @@ impl Source {
         Source { due: Some(due), epoch: Some(epoch), ..self }
     }
 
-    /// The next payload, as soon as it may go; `None` when the run is over.
+    /// Waits until the next payload may be sent and returns it, or `None` when the run is over.
     pub async fn next(&mut self) -> Option<Bytes> {
         let at = match &mut self.due {
             None => None,
@@ -76,7 +74,8 @@ impl Source {
         self.payload(at)
     }
 
-    /// Up to `count` more payloads, without waiting: none where each has its time or its permit.
+    /// Returns up to `count` more payloads without waiting; none if the source is limited by a rate
+    /// or permits.
     pub fn ready(&mut self, count: u32) -> impl Iterator<Item = Bytes> {
         let is_free = self.due.is_none() && self.permits.is_none();
         let count = if is_free { count } else { 0 };
@@ -95,25 +94,25 @@ impl Source {
     }
 }
 
-/// When a stamped payload was meant to be sent, since the epoch, and its number.
+/// Parses a stamped payload's send time, relative to the run's epoch, and its sequence number.
 pub fn stamp(payload: &[u8]) -> Option<(Duration, u64)> {
     let (at, rest) = payload.split_first_chunk()?;
     let number = rest.first_chunk()?;
     Some((Duration::from_nanos(u64::from_be_bytes(*at)), u64::from_be_bytes(*number)))
 }
 
-/// Which of the numbered messages came, and how often.
+/// Counts unique and duplicate deliveries by sequence number.
 #[derive(Debug, Default)]
 pub struct Seen {
     came: Vec<bool>,
-    /// Different messages.
+    /// Number of distinct messages received.
     pub unique: u64,
-    /// Messages that came before.
+    /// Number of repeated deliveries.
     pub duplicates: u64,
 }
 
 impl Seen {
-    /// Takes one in.
+    /// Records the delivery of message `number`.
     pub fn mark(&mut self, number: u64) {
         let index = usize::try_from(number).expect("a run has fewer messages");
         if index >= self.came.len() {

@@ -1,8 +1,7 @@
-//! `danube bench echo --stream`: what a bare session of batches costs.
+//! `danube bench echo --stream`: the baseline for the native protocol.
 //!
-//! The client sends the same encoded batch again and again, the server answers each with an ack
-//! and does nothing else with it; HTTP/2 is set as the broker and the client library set it. No
-//! broker can be faster on this machine, so it is what the native wire is held against.
+//! The client repeats one encoded batch and the server only acknowledges it, with the same HTTP/2
+//! settings as the broker and the SDK.
 
 use super::echo::{ServerProcess, setting};
 use super::load::{Extent, Load, Pace};
@@ -31,21 +30,18 @@ use tokio::task::JoinSet;
 use tonic::codegen::http::request::Parts;
 use tonic::{Request, Status};
 
-/// As the broker has it.
+/// HTTP/2 stream window in bytes, matching the broker's.
 pub(super) const STREAM_WINDOW_LEN: u32 = 4 << 20;
-/// As the broker has it.
+/// HTTP/2 connection window in bytes, matching the broker's.
 pub(super) const CONNECTION_WINDOW_LEN: u32 = 16 << 20;
-/// As the broker has it.
+/// Maximum HTTP/2 frame size in bytes, matching the broker's.
 pub(super) const FRAME_LEN_MAX: u32 = 256 << 10;
-/// Messages of a batch when nobody says.
+/// Messages per batch without `--batch`.
 const BATCH_DEFAULT: u32 = 100;
-/// Longest wait for an ack.
+/// Timeout for a batch's acknowledgement.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// Starts the server, drives it, and ends it.
-///
-/// # Errors
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when the server process cannot be started.
+/// Starts the echo server, measures streaming batches to it, and stops it.
 pub(super) async fn measure(extent: Extent, load: &Load) -> Result<Report, Failure> {
     let server = ServerProcess::start()?;
     let mut channels = Vec::new();
@@ -146,7 +142,7 @@ fn encoded(load: &Load, count: u32) -> EncodedMessages {
     EncodedMessages::new(out.freeze(), count)
 }
 
-/// Batches as they come, each a frame of its own.
+/// Stream that wraps each queued batch in its own client frame.
 struct Frames(mpsc::Receiver<Batch>);
 
 impl stream::Stream for Frames {
@@ -158,12 +154,12 @@ impl stream::Stream for Frames {
     }
 }
 
-/// The server's half: an ack for each batch.
+/// Returns the echo server's streaming service.
 pub(super) fn service() -> SessionServer<Echo> {
     SessionServer::new(Echo, REQUEST_LEN_MAX)
 }
 
-/// Answers and forgets.
+/// Session handler that acknowledges each batch and discards it.
 #[derive(Clone)]
 pub(super) struct Echo;
 

@@ -1,4 +1,4 @@
-//! A consumer on the compatible wire, with the plain generated client.
+//! A benchmark consumer on the compatible API, using the generated gRPC client.
 
 use crate::channel::{self, Target, call};
 use crate::failure::Failure;
@@ -7,7 +7,7 @@ use proto::consumer_service_client::ConsumerServiceClient;
 use std::time::{Duration, Instant};
 use tonic::{Status, Streaming};
 
-/// A consumer on one topic.
+/// A compatible API consumer on one topic.
 #[derive(Debug, Clone)]
 pub struct Subscriber {
     client: ConsumerServiceClient,
@@ -16,10 +16,7 @@ pub struct Subscriber {
 }
 
 impl Subscriber {
-    /// Connects and subscribes.
-    ///
-    /// # Errors
-    /// What the broker said, or that it cannot be reached.
+    /// Connects to the broker and joins a shared subscription.
     pub async fn attach(
         broker: &Target,
         topic: &str,
@@ -42,19 +39,13 @@ impl Subscriber {
         Ok(Subscriber { client, subscription, consumer_id: answer.consumer_id })
     }
 
-    /// Opens the stream.
-    ///
-    /// # Errors
-    /// The status of the broker.
+    /// Opens the consumer's message stream.
     pub async fn open(&self) -> Result<Streaming<proto::StreamMessage>, Status> {
         let request = proto::ReceiveRequest { request_id: 0, consumer_id: self.consumer_id };
         call(self.client.clone().receive_messages(request)).await
     }
 
-    /// Acknowledges one message, and says how long that took.
-    ///
-    /// # Errors
-    /// The status of the broker.
+    /// Acknowledges one message and returns the RPC's latency.
     pub async fn ack(&self, message: proto::StreamMessage) -> Result<Duration, Status> {
         let request = proto::AckRequest {
             request_id: message.request_id,

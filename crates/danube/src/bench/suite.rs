@@ -1,10 +1,7 @@
-//! `danube bench suite`: every workload against one broker, as one table.
+//! `danube bench suite`: runs every workload against one broker and prints one table.
 //!
-//! The workloads are those by which brokers are compared elsewhere (w1 to w8), with the same sizes,
-//! counts and messages in flight; each goes to topics of its own, made for an intent. The bare
-//! stream and the bare call of this machine are measured in the same run.
-//!
-//! Law: a row is the median of its runs, and shows how far apart they were.
+//! Workloads w1 to w8 use the same sizes, counts and concurrency as the comparisons with other
+//! brokers. The bare gRPC baselines run alongside. Each row shows the median run and the range.
 
 use super::load::{Extent, Load, Subject};
 use super::report::Report;
@@ -31,7 +28,7 @@ pub struct Arguments {
     /// Only workloads whose name contains this; may be given several times
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// A tenth of the work: for a first impression, not for a figure to quote
+    /// Do a tenth of the work; faster but less accurate
     #[arg(long)]
     quick: bool,
     /// How to print the table
@@ -39,7 +36,7 @@ pub struct Arguments {
     output: Format,
 }
 
-/// What a workload does.
+/// The benchmark that a suite workload runs, with its specific parameters.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     EchoStream,
@@ -52,7 +49,7 @@ enum Kind {
     Topics { topics: u32, rounds: u32 },
 }
 
-/// One row of the table.
+/// Parameters of one suite workload, which yields one table row.
 #[derive(Debug, Clone, Copy)]
 struct Workload {
     name: &'static str,
@@ -112,14 +109,11 @@ const WORKLOADS: &[Workload] = &[
     },
 ];
 
-/// Runs the suite and prints the table.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the selected workloads and prints the table.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, runs, only, quick, output } = arguments;
     let is_wanted = |workload: &&Workload| {
-        // One call per message knows no batches.
+        // The compatible API has no batches.
         let is_possible = subject.wire == Wire::Native || workload.batch.is_none();
         let is_named = only.iter().any(|name| workload.name.contains(name));
         is_possible && (only.is_empty() || is_named)
@@ -197,7 +191,7 @@ impl Row {
         &self.reports[self.reports.len() / 2]
     }
 
-    /// From the slowest run to the fastest.
+    /// Returns the lowest and highest throughput among the runs, in messages per second.
     fn spread(&self) -> (f64, f64) {
         let rate = |report: Option<&Report>| report.map_or(0.0, Report::rate);
         (rate(self.reports.first()), rate(self.reports.last()))
@@ -215,7 +209,7 @@ impl Row {
     }
 }
 
-/// The rows as Markdown.
+/// Renders the suite's results as a Markdown table.
 fn table(rows: &[Row]) -> String {
     let mut table = String::from(
         "| workload | msg/s median (min..max) | MB/s | p50 | p99 | p99.9 ms | server CPU s | server \

@@ -1,6 +1,5 @@
-//! `danube bench topics`: publishing to many topics in turn over one connection, one message to each per round.
-//!
-//! Making the topics is timed apart.
+//! `danube bench topics`: publishes to many topics in round-robin order over one connection. Topic
+//! creation is timed separately.
 
 use super::drive::drive;
 use super::load::{Extent, Load, Pace, Subject, fresh};
@@ -20,17 +19,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// Topics that are made, or opened, at a time.
+/// Maximum number of topics created or opened concurrently.
 const MADE_AT_ONCE: usize = 64;
 
-/// Publish one message to each of many topics, again and again
+/// Publish to many topics in round-robin order
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
     pub subject: Subject,
     #[command(flatten)]
     load: Load,
-    /// How many topics
+    /// Number of topics
     #[arg(
         long,
         value_name = "N",
@@ -38,7 +37,7 @@ pub struct Arguments {
         value_parser = clap::value_parser!(u32).range(1..=100_000)
     )]
     topics: u32,
-    /// Messages to each topic
+    /// Number of messages per topic
     #[arg(
         long,
         value_name = "N",
@@ -48,10 +47,7 @@ pub struct Arguments {
     rounds: u32,
 }
 
-/// Runs the workload and prints the report.
-///
-/// # Errors
-/// As [`measure`].
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, load, topics, rounds } = arguments;
     let extent = Extent { count: Some(u64::from(topics) * u64::from(rounds)), seconds: None };
@@ -59,10 +55,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     Report { name: "topics", ..report }.print(load.output)
 }
 
-/// Topics with names of their own, all below `/default/{base}`; made if there is an intent for them.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Generates topic names under `/default/{base}`, and creates the topics if `--intent` is set.
 pub async fn make(subject: &Subject, base: &str, topics: u32) -> Result<Vec<String>, Failure> {
     let names: Vec<_> = (0..topics).map(|index| format!("/default/{base}/{index}")).collect();
     for name in &names {
@@ -76,10 +69,7 @@ pub async fn make(subject: &Subject, base: &str, topics: u32) -> Result<Vec<Stri
     Ok(names)
 }
 
-/// Makes the topics and measures.
-///
-/// # Errors
-/// As [`make`], or the first refused message.
+/// Creates the topics and measures publishing to them.
 pub async fn measure(
     subject: &Subject,
     extent: Extent,
@@ -117,10 +107,7 @@ pub async fn measure(
     })
 }
 
-/// A connection with a producer on each of the topics; `index` is the connection's number.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Opens connection number `index` with a producer on each of the topics.
 pub async fn open(
     subject: &Subject,
     load: &Load,
@@ -145,10 +132,8 @@ pub async fn open(
     opening.buffered(MADE_AT_ONCE).try_collect().await
 }
 
-/// Publishes to each in turn until the source ends and everything is answered.
-///
-/// # Errors
-/// The first refusal.
+/// Publishes to the producers in round-robin order until `source` ends and all messages are
+/// acknowledged.
 pub async fn publish(
     outlets: &[Arc<Outlet>],
     in_flight: usize,

@@ -1,10 +1,7 @@
-//! Receiving from a topic: one stream per partition, merged into one.
+//! A compatible API consumer that merges one stream per partition.
 //!
-//! Each partition has a task that keeps its stream open: when it ends, the task looks the topic
-//! up, subscribes again under the same name (which gives the same consumer id) and goes on.
-//!
-//! Law: a message is handed out only from here, and acknowledged to the partition it came
-//! from.
+//! When a stream ends, its task looks the topic up and resubscribes under the same name, which
+//! keeps the consumer id. Acks go to the partition that delivered the message.
 
 use super::route::{Cluster, Route};
 use super::{RETRIES_MAX, pause, persist};
@@ -17,20 +14,21 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::{Status, Streaming};
 
-/// Messages that wait here for the application; beyond them HTTP/2 flow control stops the broker.
+/// Maximum number of buffered messages; beyond it, HTTP/2 flow control applies backpressure to the
+/// broker.
 const RECEIVE_BUFFER_MAX: usize = 64;
 
-/// Who of a subscription's consumers receives a message.
+/// How messages are distributed among a subscription's consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum SubscriptionType {
-    /// One consumer, everything in order
+    /// A single consumer receives all messages in order
     Exclusive,
-    /// All consumers in turn
+    /// Messages go to the consumers in round-robin order
     Shared,
-    /// The consumer that has been there longest, and the next one when it goes
+    /// The oldest consumer receives all messages; the next takes over when it disconnects
     #[value(name = "fail-over", alias = "failover")]
     Failover,
-    /// The consumer that has the message's key, one message of a key at a time
+    /// Each key belongs to one consumer, with one message per key in flight
     KeyShared,
 }
 
@@ -47,25 +45,23 @@ impl SubscriptionType {
     }
 }
 
-/// What a consumer wants to be.
+/// Settings for creating a consumer.
 #[derive(Debug, Clone)]
 pub struct ConsumerSpec {
-    /// Its name, the same on every partition.
+    /// Consumer name, used on every partition.
     pub name: String,
-    /// `/namespace/topic`.
+    /// Topic name in the form `/namespace/topic`.
     pub topic: String,
-    /// The subscription it joins; made when it does not exist.
+    /// Subscription name; the subscription is created if it does not exist.
     pub subscription: String,
-    /// The type of the subscription.
     pub kind: SubscriptionType,
-    /// KeyShared: patterns of the keys it wants; none means all.
+    /// Key patterns to receive on a key-shared subscription; empty means all keys.
     pub key_filters: Vec<String>,
 }
 
-/// A message that was received and is not settled yet.
+/// A received message that has not been acked or nacked.
 #[derive(Debug)]
 pub struct Received {
-    /// The message.
     pub message: proto::StreamMessage,
     partition: usize,
 }
@@ -79,10 +75,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Subscribes to every partition that exists now.
-    ///
-    /// # Errors
-    /// That there is no such topic, what the broker said, or that it cannot be reached.
+    /// Subscribes to all current partitions of the topic. Fails if the topic does not exist.
     pub async fn subscribe(cluster: &Cluster, spec: ConsumerSpec) -> Result<Consumer, Failure> {
         let doing =
             format!("cannot subscribe to topic `{}` as `{}`", spec.topic, spec.subscription);
@@ -111,10 +104,8 @@ impl Consumer {
         Ok(Consumer { partitions, incoming, _tasks: tasks })
     }
 
-    /// Waits for the next message of any partition.
-    ///
-    /// # Errors
-    /// That a partition cannot be received from any more, and why.
+    /// Waits for the next message from any partition. An error means that a partition has failed
+    /// permanently.
     pub async fn next(&mut self) -> Result<Received, Failure> {
         self.incoming
             .recv()
@@ -122,10 +113,7 @@ impl Consumer {
             .unwrap_or_else(|| Err(Failure::unreachable("all streams of the subscription ended")))
     }
 
-    /// Finishes a message.
-    ///
-    /// # Errors
-    /// The status; the message comes again unless a later ack succeeds.
+    /// Acknowledges a message. On error it is redelivered, unless a later ack succeeds.
     pub async fn ack(&self, received: &Received) -> Result<(), Status> {
         let partition = &self.partitions[received.partition];
         let route = partition.attachment().route;
@@ -138,10 +126,8 @@ impl Consumer {
         call(client.ack(route.request(request))).await.map(|_| ())
     }
 
-    /// Says that a message failed, and why; it comes again as its subscription's policy says.
-    ///
-    /// # Errors
-    /// The status; the message comes again all the same, once its time is over.
+    /// Nacks a message, so that it is redelivered under the subscription's failure policy. On error
+    /// it is redelivered after the ack timeout.
     pub async fn nack(&self, received: &Received, reason: &str) -> Result<(), Status> {
         let partition = &self.partitions[received.partition];
         let route = partition.attachment().route;
@@ -157,7 +143,7 @@ impl Consumer {
     }
 }
 
-/// What one attach gave.
+/// The route and consumer id obtained by subscribing to a partition.
 #[derive(Debug, Clone)]
 struct Attachment {
     route: Route,
@@ -197,7 +183,7 @@ impl Partition {
         self.attachment.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Receives until the application goes away or the broker refuses for good.
+    /// Forwards the partition's messages until the consumer is dropped or a permanent error occurs.
     async fn run(self: Arc<Self>, index: usize, outgoing: mpsc::Sender<Result<Received, Failure>>) {
         let mut failures = 0;
         loop {
@@ -214,15 +200,15 @@ impl Partition {
             failures += 1;
             if let Err(status) = self.reattach(status, failures).await {
                 let doing = format!("no more messages of topic `{}`", self.topic);
-                // Nobody listens any more when this fails, and that is the end as well.
+                // The send fails only if the consumer was dropped.
                 let _ = outgoing.send(Err(channel::failure(&doing, &status))).await;
                 return;
             }
         }
     }
 
-    /// Waits, then looks the topic up and subscribes again. Only a refusal for good is an error;
-    /// while nobody answers, the next opening of the stream finds out again.
+    /// Backs off, then looks the topic up and resubscribes. Fails on a permanent error or too many
+    /// retries; transient errors are left to the next attempt.
     async fn reattach(&self, lost: Status, failures: u32) -> Result<(), Status> {
         if !channel::is_retryable(&lost) || failures > RETRIES_MAX {
             return Err(lost);
@@ -246,7 +232,7 @@ impl Partition {
     }
 }
 
-/// Why a stream is over.
+/// The reason that a partition's message stream ended.
 enum Ended {
     ByApplication,
     ByBroker(Status),

@@ -1,10 +1,8 @@
-//! A small client of the compatible wire, as far as the commands of this binary need one.
+//! A minimal client of the compatible API for this binary's commands.
 //!
-//! It does on the wire what the official clients do: lookup, then attach, then messages, one
-//! producer or consumer per partition. It leaves to its callers what a message means.
-//!
-//! Law: a broker that restarts or moves a topic is not an error. UNAVAILABLE and a broken
-//! connection lead to lookup and attach again, with growing pauses, until [`RETRIES_MAX`].
+//! Like the upstream clients, it looks a topic up and attaches one producer or consumer per
+//! partition. After `UNAVAILABLE` or a broken connection it reattaches with backoff, up to
+//! [`RETRIES_MAX`] times.
 
 mod consumer;
 mod producer;
@@ -19,23 +17,20 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::Status;
 
-/// How often in a row an operation is tried again; with the pauses below about half a minute,
-/// which a broker's restart fits in.
+/// Maximum consecutive retries. With the backoff this is about 30 seconds, enough for a broker
+/// restart.
 pub const RETRIES_MAX: u32 = 20;
-/// The pause after the first failure; it grows by this much with each further one.
+/// Backoff added for each consecutive failure.
 const PAUSE_STEP: Duration = Duration::from_millis(200);
-/// The longest pause.
+/// Upper limit of the retry backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// How long to wait after the failure number `failures`, counted from 1.
+/// Returns the backoff after `failures` consecutive failures.
 fn pause(failures: u32) -> Duration {
     PAUSE_STEP.saturating_mul(failures).min(PAUSE_MAX)
 }
 
-/// Tries until it succeeds, is refused for good, or failed [`RETRIES_MAX`] times in a row.
-///
-/// # Errors
-/// The last status.
+/// Runs `attempt`, retrying transient errors with backoff up to [`RETRIES_MAX`] times.
 async fn persist<T, F: Future<Output = Result<T, Status>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, Status> {

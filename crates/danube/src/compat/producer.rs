@@ -1,7 +1,7 @@
-//! Publishing to a topic: one producer per partition, messages dealt out by key or in turn.
+//! A compatible API producer that routes messages to partitions by key or round-robin.
 //!
-//! Law: a message with a key always goes to the same partition, the one the official clients
-//! send it to: FNV-1a of the key modulo the number of partitions.
+//! Invariant: a key maps to the same partition as in the upstream clients: FNV-1a of the key modulo
+//! the partition count.
 
 use super::route::{Cluster, Route};
 use super::{RETRIES_MAX, pause, persist};
@@ -16,49 +16,45 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tonic::Status;
 
-/// What a producer wants to be.
+/// Settings for creating a producer.
 #[derive(Debug, Clone)]
 pub struct ProducerSpec {
-    /// Its name; on partition `i` it is called `<name>-<i>`.
+    /// Producer name; on partition `i` it becomes `<name>-<i>`.
     pub name: String,
-    /// `/namespace/topic`.
+    /// Topic name in the form `/namespace/topic`.
     pub topic: String,
-    /// How many partitions to publish to; those that exist when not given.
+    /// Number of partitions to publish to; `None` uses the existing ones.
     pub partitions: Option<u32>,
-    /// Whether a topic made by this producer is `Reliable`.
+    /// Whether the topic is created as reliable if it does not exist.
     pub reliable: bool,
-    /// The schema that its messages follow.
+    /// Schema version to tag messages with.
     pub schema: Option<SchemaTag>,
 }
 
-/// A registered version of a schema, as messages carry it.
+/// Identifies a registered schema version in published messages.
 #[derive(Debug, Clone)]
 pub struct SchemaTag {
-    /// Its subject.
     pub subject: String,
-    /// The subject's id.
     pub schema_id: u64,
-    /// The version.
     pub version: u32,
 }
 
 /// A message to be published.
 #[derive(Debug, Clone, Default)]
 pub struct Message {
-    /// The content.
     pub payload: Bytes,
-    /// Pairs for the application.
+    /// Application-defined key-value pairs.
     pub attributes: BTreeMap<String, String>,
-    /// Keeps messages of one key together and in order.
+    /// Routing key; messages with the same key go to one partition, in order.
     pub key: Option<String>,
 }
 
 /// A message that was acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sent {
-    /// The topic partition it is in.
+    /// Name of the partition that accepted the message.
     pub topic: String,
-    /// The number the broker answered with.
+    /// Request id echoed in the broker's acknowledgement.
     pub request_id: u64,
 }
 
@@ -70,10 +66,7 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Attaches to every partition, one after another, and makes what does not exist.
-    ///
-    /// # Errors
-    /// What the broker said, or that it cannot be reached.
+    /// Attaches a producer to each partition in turn, creating missing ones.
     pub async fn create(cluster: &Cluster, spec: ProducerSpec) -> Result<Producer, Failure> {
         let doing = format!("no producer on topic `{}`", spec.topic);
         let targets = targets(cluster, &spec).await.map_err(|s| channel::failure(&doing, &s))?;
@@ -86,15 +79,11 @@ impl Producer {
         Ok(Producer { partitions, turn: 0 })
     }
 
-    /// How many partitions it publishes to.
     pub fn partition_count(&self) -> usize {
         self.partitions.len()
     }
 
-    /// Publishes one message and waits for the acknowledgement.
-    ///
-    /// # Errors
-    /// What the broker said, or that it cannot be reached.
+    /// Publishes one message and waits for its acknowledgement, retrying transient errors.
     pub async fn send(&mut self, message: &Message) -> Result<Sent, Failure> {
         let index = match &message.key {
             Some(key) => partition_of(key, self.partitions.len()),
@@ -111,14 +100,14 @@ impl Producer {
     }
 }
 
-/// The partition of `key` among `count`.
+/// Returns the index of the partition for `key` among `count` partitions.
 fn partition_of(key: &str, count: usize) -> usize {
     let count = u64::try_from(count).expect("a partition count fits");
     let index = fnv1a_64(FNV_OFFSET_BASIS, key.as_bytes()) % count;
     usize::try_from(index).expect("less than the count")
 }
 
-/// Topic and producer name for each partition.
+/// Returns the topic name and producer name for each partition.
 async fn targets(cluster: &Cluster, spec: &ProducerSpec) -> Result<Vec<(String, String)>, Status> {
     let numbered = |topics: Vec<String>| {
         let named = topics.into_iter().enumerate();
@@ -198,8 +187,8 @@ impl PartitionProducer {
         }
     }
 
-    /// Looks the topic up again and attaches there. Only a refusal for good is an error; while
-    /// nobody answers, the next send finds out again.
+    /// Looks the topic up again and reattaches. Only permanent errors are returned; transient ones
+    /// are left to the next send.
     async fn reattach(&mut self) -> Result<(), Status> {
         match Self::attach(&self.cluster, &self.topic, &self.name, &self.spec).await {
             Ok(fresh) => *self = PartitionProducer { requests: self.requests, ..fresh },
@@ -234,7 +223,7 @@ impl PartitionProducer {
     }
 }
 
-/// Milliseconds since the Unix epoch; 0 on a machine whose clock stands before it.
+/// Returns milliseconds since the Unix epoch, or 0 if the clock is earlier.
 pub fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -244,7 +233,8 @@ pub fn unix_ms() -> u64 {
 mod tests {
     use super::*;
 
-    /// From the published hashes `af63dc4c8601ec8c` and `85944171f73967e8`.
+    /// The expected values follow from the FNV-1a test vectors `af63dc4c8601ec8c` and
+    /// `85944171f73967e8`.
     #[test]
     fn keys_go_where_the_official_clients_send_them() {
         assert_eq!(partition_of("a", 3), 1);

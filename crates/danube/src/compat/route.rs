@@ -1,7 +1,6 @@
-//! Where a topic is served, and the connection to it.
+//! Topic lookup and broker connections for the compatible API.
 //!
-//! A lookup that fails is no error: the broker that was asked may well make the topic. Where the
-//! answer says `proxy`, every call names the broker it is meant for in a header.
+//! A failed lookup falls back to the service address, whose broker may create the topic.
 
 use crate::channel::{self, Target};
 use crate::failure::Failure;
@@ -13,35 +12,31 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tonic::{Request, Status};
 
-/// Names the broker a call is meant for, where something stands between.
+/// Header that tells a proxy which broker a request is for.
 const BROKER_HEADER: &str = "x-danube-broker-url";
 
 /// The brokers behind one service address. Cheap to clone; all clones share connections.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     service_url: Arc<str>,
-    /// For the brokers that the first one names.
+    /// Credentials for connecting to the brokers that lookups return.
     credentials: Credentials,
     service: Channel,
-    /// By the URL that was dialled.
+    /// Open connections by URL.
     channels: Arc<Mutex<HashMap<String, Channel>>>,
 }
 
 /// The broker that serves one topic partition.
 #[derive(Debug, Clone)]
 pub struct Route {
-    /// The connection to it.
     pub channel: Channel,
-    /// Who it is, as messages name it.
+    /// The broker's advertised URL, as used in message ids.
     pub broker_url: String,
     header: Option<tonic::metadata::MetadataValue<tonic::metadata::Ascii>>,
 }
 
 impl Cluster {
-    /// Connects to the service address.
-    ///
-    /// # Errors
-    /// As [`Target::connect`].
+    /// Connects to the broker at the service address.
     pub async fn connect(broker: &Target) -> Result<Cluster, Failure> {
         let service = broker.connect().await?;
         let credentials = broker.credentials.clone().beyond(&broker.address);
@@ -49,21 +44,16 @@ impl Cluster {
         Ok(Cluster { service_url, credentials, service, channels: Arc::default() })
     }
 
-    /// The partitions of `topic`, by index; the topic itself when it is plain, nothing when no
-    /// broker knows it.
-    ///
-    /// # Errors
-    /// The status of the broker.
+    /// Returns the partition names of `topic` in index order: just the topic if it is not
+    /// partitioned, and none if it does not exist.
     pub async fn partitions(&self, topic: &str) -> Result<Vec<String>, Status> {
         let request = proto::TopicLookupRequest { request_id: 0, topic: topic.into() };
         let mut discovery = DiscoveryClient::new(self.service.clone());
         Ok(channel::call(discovery.topic_partitions(request)).await?.partitions)
     }
 
-    /// The broker that serves `topic`, or else the service address.
-    ///
-    /// # Errors
-    /// UNAVAILABLE when the broker named by the lookup cannot be reached.
+    /// Returns a route to the broker that serves `topic`, or to the service address if the lookup
+    /// fails. Fails with `UNAVAILABLE` if that broker is unreachable.
     pub async fn route(&self, topic: &str) -> Result<Route, Status> {
         let request = proto::TopicLookupRequest { request_id: 0, topic: topic.into() };
         let mut discovery = DiscoveryClient::new(self.service.clone());
@@ -109,7 +99,7 @@ impl Cluster {
 }
 
 impl Route {
-    /// A request to the broker of this route.
+    /// Wraps `message` in a request, adding the proxy header if the route needs one.
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(header) = &self.header {

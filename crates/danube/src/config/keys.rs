@@ -82,7 +82,11 @@ pub const KEYS: &[Key] = &[
          expect port 50051; `off` disables it. The host `0.0.0.0` stands for the host of \
          `broker_addr`. Skipped if the port is in use or `admin_addr` is set.",
     ),
-    key("http_addr", Kind::Text, "Listen address for `/healthz`, `/readyz`, `/metrics` and the console."),
+    key(
+        "http_addr",
+        Kind::Text,
+        "Listen address for `/healthz`, `/readyz`, `/metrics` and the console.",
+    ),
     key(
         "advertised_addr",
         Kind::Text,
@@ -180,7 +184,12 @@ pub const KEYS: &[Key] = &[
         Kind::Text,
         "The broker's certificate (PEM), in mode `tls`.",
     ),
-    auth("auth.tls.key_file", "tls-key", Kind::Text, "Private key of the broker's certificate (PEM)."),
+    auth(
+        "auth.tls.key_file",
+        "tls-key",
+        Kind::Text,
+        "Private key of the broker's certificate (PEM).",
+    ),
     auth(
         "auth.tls.ca_file",
         "ca-cert",
@@ -195,7 +204,12 @@ pub const KEYS: &[Key] = &[
         "Token signing secret in mode `tls`, at least 32 bytes. Every user of the machine \
          can read flags, so prefer a file.",
     ),
-    auth("auth.jwt.secret_file", "jwt-secret-file", Kind::Text, "File that contains the token signing secret."),
+    auth(
+        "auth.jwt.secret_file",
+        "jwt-secret-file",
+        Kind::Text,
+        "File that contains the token signing secret.",
+    ),
     key(
         "cluster_secret",
         Kind::Secret,
@@ -215,7 +229,11 @@ pub const KEYS: &[Key] = &[
         "Maximum time that concurrent writes wait to be batched, in milliseconds, at most \
          10,000.",
     ),
-    key("storage.flush_max_batch_bytes", Kind::Number, "Maximum size of one write batch, in bytes."),
+    key(
+        "storage.flush_max_batch_bytes",
+        Kind::Number,
+        "Maximum size of one write batch, in bytes.",
+    ),
     key(
         "storage.sync_interval_ms",
         Kind::Number,
@@ -264,7 +282,11 @@ pub const KEYS: &[Key] = &[
         Kind::Number,
         "Maximum consumers per topic partition, over all its subscriptions.",
     ),
-    key("policies.max_consumers_per_subscription", Kind::Number, "Maximum consumers per subscription."),
+    key(
+        "policies.max_consumers_per_subscription",
+        Kind::Number,
+        "Maximum consumers per subscription.",
+    ),
     key(
         "policies.max_publish_rate",
         Kind::Number,

@@ -1,4 +1,4 @@
-//! Which layer wins, and what every error says.
+//! Tests of configuration precedence and error messages.
 
 use super::*;
 use crate::failure::Exit;
@@ -19,7 +19,7 @@ fn file(text: &str) -> tempfile::NamedTempFile {
     file
 }
 
-/// The error, with the random path of the file taken out.
+/// Returns the error text with the temporary file path removed.
 fn refused(flags: &Flags, pairs: &[(&str, &str)], expected: Expect) {
     let failure = load(flags, pairs).expect_err("this configuration is wrong");
     assert_eq!(failure.exit, Exit::Usage);

@@ -1,6 +1,5 @@
-//! Many topics that nobody uses: what they cost in memory, and how long a start takes.
-//!
-//! The start is measured in a process of its own, so that nothing else is in its memory.
+//! Measures the memory use and recovery time of many idle topics, in a separate process so that
+//! nothing else counts toward its memory.
 
 use super::report::{Row, Target};
 use super::{Scale, Scratch, close, doing, open};
@@ -15,19 +14,19 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Instant;
 
-/// The process that starts on idle topics
+/// Child process of `bench log` that opens a log of idle topics
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Its journal
+    /// Log directory
     dir: PathBuf,
-    /// How many topics it has
+    /// Number of topics in the log
     topics: u32,
 }
 
-/// Messages of each topic.
+/// Number of messages written to each idle topic.
 const MESSAGES: u64 = 3;
 
-/// Measures memory and time.
+/// Measures memory per idle topic and the time to recover all of them.
 pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let topics = scale.idle_topics;
     doing("idle topics");
@@ -67,7 +66,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     ])
 }
 
-/// Writes a few messages to each topic, and how far a subscription has come.
+/// Writes a few messages and one subscription progress record to each topic.
 fn fill(dir: &Path, topics: u32) -> Result<(), Failure> {
     let store = open(dir, 1)?;
     let record = Bytes::from(vec![b'd'; 256]);
@@ -108,10 +107,7 @@ fn start(dir: &Path, topics: u32) -> Result<Value, Failure> {
     })
 }
 
-/// Starts on the topics and prints what that took.
-///
-/// # Errors
-/// When the log does not open.
+/// Opens the log and prints its recovery time and memory use as JSON.
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     let before = resident_kib();
     let begun = Instant::now();
@@ -132,7 +128,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     close(&store)
 }
 
-/// Memory of this process, from `/proc`; 0 where there is none.
+/// Returns this process's resident memory in KiB, or 0 without `/proc`.
 fn resident_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

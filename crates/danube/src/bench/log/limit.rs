@@ -1,4 +1,4 @@
-//! What the machine can do without an engine.
+//! Raw disk baselines that the log is compared with.
 
 use super::io;
 use crate::failure::Failure;
@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// What is appended before each bare sync.
+/// Bytes appended before each baseline fsync.
 const BLOCK: usize = 4096;
-/// Where a bare file begins anew, as a journal file does.
+/// Size of a baseline file in bytes, at which it rolls over like a journal file.
 const FILE_BYTES: u64 = 64 << 20;
 
 /// A preallocated file that is appended to and synced.
@@ -20,7 +20,7 @@ pub struct BareSync {
 }
 
 impl BareSync {
-    /// The file, reserved as the engine reserves its own.
+    /// Creates the baseline file, preallocated like a journal file.
     pub fn make(path: &Path) -> Result<BareSync, Failure> {
         let fail = io("the bare file");
         let options = File::options().read(true).write(true).create_new(true).open(path);
@@ -33,7 +33,7 @@ impl BareSync {
         Ok(BareSync { file, at: 0 })
     }
 
-    /// One append of 4 KiB and one `fdatasync`.
+    /// Times one 4 KiB append followed by `fdatasync`.
     pub fn one(&mut self) -> Result<Duration, Failure> {
         let block = [b'd'; BLOCK];
         let begun = Instant::now();
@@ -45,7 +45,7 @@ impl BareSync {
     }
 }
 
-/// Writes `chunk` over and over until `total` bytes are written, with its checksum each time.
+/// Times writing `total` bytes as repeated `chunk`s, computing a checksum for each.
 pub fn write_with_checksum(dir: &Path, chunk: &[u8], total: usize) -> Result<Duration, Failure> {
     let fail = io("the bare file");
     std::fs::create_dir_all(dir).map_err(&fail)?;
@@ -72,7 +72,7 @@ pub fn write_with_checksum(dir: &Path, chunk: &[u8], total: usize) -> Result<Dur
     Ok(took)
 }
 
-/// Makes the kernel forget what it has of the files in `dir`, so that they are read from the disk.
+/// Evicts the files under `dir` from the page cache and returns their paths.
 pub fn forget(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let fail = io("the journal's files");
     let mut files = Vec::new();
@@ -95,7 +95,7 @@ pub fn forget(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(files)
 }
 
-/// `cat` of `files` to nowhere.
+/// Times reading `files` with `cat`, discarding the output.
 pub fn cat(files: &[PathBuf]) -> Result<Duration, Failure> {
     let begun = Instant::now();
     let status =

@@ -1,11 +1,7 @@
-//! `danube bench log`: the engine without a network, against what the machine can do at most.
+//! `danube bench log`: measures the log without a network, against raw disk baselines.
 //!
-//! Each figure of the engine is put beside its limit, measured in the same run on the same disk:
-//! a bare write with `fdatasync`, a bare sequential write with the same checksum, `cat` of the
-//! same files. The two take turns, so that a disk that changes its mood changes it for both.
-//!
-//! Law: a row says what was measured against what, and the target that the project has set
-//! itself; it never leaves out a row because it looks bad.
+//! Log and baseline measurements alternate on the same disk, so that changes in disk speed affect
+//! both. Every row is reported with its target, whether met or not.
 
 mod idle;
 mod limit;
@@ -29,13 +25,13 @@ pub use idle::run as idle;
 /// Measure the log engine without a network, against the disk's own limits
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Where to work; a new directory is made in it and removed at the end
+    /// Directory on the disk to measure; a temporary subdirectory is created in it
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// A tenth of the work: for a first impression, not for a figure to quote
+    /// Do a tenth of the work; faster but less accurate
     #[arg(long)]
     quick: bool,
-    /// Only this part of it; may be given several times
+    /// Run only this part; may be given several times
     #[arg(long, value_enum, value_name = "PART")]
     only: Vec<Part>,
     /// How to print the report
@@ -43,29 +39,28 @@ pub struct Arguments {
     output: Format,
 }
 
-/// What is measured together.
+/// A group of log measurements, selectable with `--only`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
-    /// Appends that wait for a sync
+    /// Appends that wait for fsync
     Sync,
-    /// A backlog written, and read back
+    /// Writing a backlog and reading it back
     Stream,
     /// Appends while segments are written
     Segments,
-    /// Many topics that nobody uses
+    /// Memory and recovery time of many idle topics
     Idle,
 }
 
-/// How much is done.
+/// Workload sizes of the log benchmark, reduced by `--quick`.
 #[derive(Debug, Clone, Copy)]
 struct Scale {
-    /// Syncs of each kind.
+    /// Number of fsyncs measured for the log, and again for the baseline.
     syncs: u32,
-    /// Rounds over a thousand topics.
+    /// Number of rounds that append to each of 1,000 topics.
     rounds: u32,
-    /// Bytes written in one round of a stream.
+    /// Bytes written in one round of the sequential write test.
     stream_bytes: usize,
-    /// Topics that lie idle.
     idle_topics: u32,
 }
 
@@ -79,7 +74,7 @@ impl Scale {
     }
 }
 
-/// A directory of its own, removed when it goes out of scope.
+/// A temporary directory, removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -99,15 +94,12 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // Nothing depends on it; what is left can be seen and removed by hand.
+        // Best effort: leftovers can be removed by hand.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// Runs everything and prints the report.
-///
-/// # Errors
-/// When the directory cannot be used, or the log refuses something.
+/// Runs the selected measurements and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let format = arguments.output;
     let measured = tokio::task::spawn_blocking(move || measure(&arguments));
@@ -133,12 +125,12 @@ fn measure(arguments: &Arguments) -> Result<Report, Failure> {
     Ok(Report { dir: arguments.dir.display().to_string(), rows })
 }
 
-/// Says on stderr what is going on.
+/// Prints the name of the current measurement to stderr.
 fn doing(what: &str) {
     tell!("measuring {what}");
 }
 
-/// A store in `dir`, for process start number `start`.
+/// Opens the log in `dir` with incarnation number `start`.
 fn open(dir: &Path, start: u32) -> Result<Store, Failure> {
     let options = StoreOptions::new(dir, Incarnation(start));
     Store::open(options, &mut |_| {}).map_err(|error| Failure::refused(error.to_string()))
@@ -152,7 +144,7 @@ fn io(what: &str) -> impl Fn(std::io::Error) -> Failure + '_ {
     move |error| Failure::refused(format!("{what}: {error}"))
 }
 
-/// The middle one of `times`, which are sorted by this.
+/// Sorts `times` and returns the median.
 fn median(times: &mut [Duration]) -> Duration {
     times.sort_unstable();
     times.get(times.len() / 2).copied().unwrap_or_default()

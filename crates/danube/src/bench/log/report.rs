@@ -1,16 +1,14 @@
-//! What was measured against what, as a table for people and a document for programs.
+//! The report of `danube bench log`, as a table or JSON.
 
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use danube_ops::view::Table;
 use serde_json::{Value, json};
 
-/// What a ratio should be.
+/// Target for the ratio of a log measurement to its baseline.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Target {
-    /// At most this.
     AtMost(f64),
-    /// At least this.
     AtLeast(f64),
 }
 
@@ -30,20 +28,20 @@ impl Target {
     }
 }
 
-/// One figure of the engine and its limit.
+/// One log measurement with its baseline and target.
 #[derive(Debug)]
 pub struct Row {
-    /// What the engine did.
+    /// Description of the log measurement.
     pub name: &'static str,
-    /// What it was held against.
+    /// Description of the baseline.
     pub limit_name: &'static str,
-    /// Unit of both figures.
+    /// Unit of both the measurement and the baseline.
     pub unit: &'static str,
-    /// The engine's figure.
+    /// The value measured for the log.
     pub engine: f64,
-    /// The limit's.
+    /// The baseline value.
     pub limit: f64,
-    /// What the first divided by the second should be.
+    /// Target for `engine / limit`.
     pub target: Target,
 }
 
@@ -67,17 +65,16 @@ impl Row {
     }
 }
 
-/// All rows of a run.
+/// Results of one run of the log benchmark.
 #[derive(Debug)]
 pub struct Report {
-    /// Where it ran.
+    /// Directory in which the benchmark ran.
     pub dir: String,
-    /// In the order of measuring.
     pub rows: Vec<Row>,
 }
 
 impl Report {
-    /// A table.
+    /// Renders the report as a table.
     pub fn text(&self) -> String {
         let mut table =
             Table::new(&["what", "engine", "limit", "unit", "ratio", "target", "met", "limit is"]);
@@ -97,16 +94,12 @@ impl Report {
         table.render()
     }
 
-    /// The same for programs.
+    /// Renders the report as JSON.
     pub fn document(&self) -> Value {
         let rows: Vec<Value> = self.rows.iter().map(Row::document).collect();
         json!({ "dir": self.dir, "rows": rows })
     }
 
-    /// Prints it on stdout.
-    ///
-    /// # Errors
-    /// As [`output::line`].
     pub fn print(&self, format: Format) -> Result<(), Failure> {
         output::print(format, &self.document(), &self.text())
     }

@@ -1,4 +1,4 @@
-//! Publishing while full journal files are turned into segments behind it.
+//! Measures append latency while full journal files are compacted into segments in the background.
 
 use super::report::{Row, Target};
 use super::{Scale, Scratch, close, doing};
@@ -10,16 +10,16 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Messages of one append of the backlog, and the size of all messages in bytes. Large batches would
-/// stay where they are, and be no work.
+/// Messages per backlog append. Kept small, because large batches stay in place and cause no
+/// compaction work.
 const BATCH: usize = 10;
 const SIZE: usize = 1024;
-/// Fewest publishes that a percentile is taken of.
+/// Minimum number of latency samples for a percentile.
 const LEAST: usize = 500;
-/// Most of them: a machine that never gets done is not waited for.
+/// Maximum number of latency samples, in case compaction never finishes.
 const MOST: usize = 2_000_000;
 
-/// Measures both modes.
+/// Measures p99 append latency during compaction, with and without fsync.
 pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let modes = [
         (WalSyncMode::OsCacheFlush, "os_cache_flush, p99 while segments are written", "flush"),
@@ -47,7 +47,7 @@ fn open(dir: &Path, start: u32, keep: usize) -> Result<Store, Failure> {
     Store::open(options, &mut |_| {}).map_err(|error| Failure::refused(error.to_string()))
 }
 
-/// Leaves `bytes` of messages in journal files.
+/// Writes `bytes` of messages and keeps them in journal files, uncompacted.
 fn fill(dir: &Path, bytes: usize) -> Result<(), Failure> {
     let store = open(dir, 1, usize::MAX)?;
     let log = store.topic(TopicId(1), Epoch(1));
@@ -58,8 +58,8 @@ fn fill(dir: &Path, bytes: usize) -> Result<(), Failure> {
     close(&store)
 }
 
-/// The 99th percentile of publishes one after the other, while segments are written and while none are:
-/// then there is no journal file but the one that is written.
+/// Returns the p99 latency of sequential appends during compaction, and after it, when only the
+/// active journal file remains.
 fn publish(dir: &Path, mode: WalSyncMode) -> Result<(Duration, Duration), Failure> {
     let store = open(dir, 2, 0)?;
     let log = store.topic(TopicId(2), Epoch(1));
@@ -70,7 +70,7 @@ fn publish(dir: &Path, mode: WalSyncMode) -> Result<(Duration, Duration), Failur
     let mut idle = Vec::new();
     while idle.len() < busy.len().min(20_000) {
         let took = one(&log, mode)?;
-        // Also later: a file that is full by then is copied, too.
+        // Skip samples taken while another full journal file is being compacted.
         if store.stats().files == 1 {
             idle.push(took);
         }
@@ -89,7 +89,7 @@ fn one(log: &TopicLog, mode: WalSyncMode) -> Result<Duration, Failure> {
 fn append(log: &TopicLog, records: Vec<Bytes>, mode: WalSyncMode) -> Result<(), Failure> {
     let (tell, answer) = mpsc::sync_channel(1);
     log.append(records, mode, move |outcome| {
-        // The receiver is gone only when the run has failed already.
+        // The receiver is dropped only after the run has failed.
         let _ = tell.send(outcome.map(drop).map_err(|error| error.to_string()));
     });
     let answer = answer.recv().map_err(|_| Failure::refused("an append was never answered"))?;

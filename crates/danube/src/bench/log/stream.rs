@@ -1,4 +1,4 @@
-//! A backlog written as fast as it goes, and read back from the disk.
+//! Measures writing a backlog at full speed and reading it back with a cold page cache.
 
 use super::report::{Row, Target};
 use super::{Scale, Scratch, close, doing, limit, median, open};
@@ -10,17 +10,17 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Messages of a batch, and the size of one in bytes.
+/// Number of messages per append.
 const BATCH: usize = 100;
 const SIZE: usize = 1024;
-/// Batches in flight.
+/// Maximum number of appends in flight.
 const IN_FLIGHT: usize = 64;
-/// Turns that the engine and the bare disk take.
+/// Number of times the log and baseline measurements alternate.
 const TURNS: u32 = 9;
-/// What one read asks for.
+/// Size limit of one read from the log.
 const READ: ReadLimit = ReadLimit { records_max: 4096, bytes_max: 1 << 20 };
 
-/// Measures both ways.
+/// Measures sequential write and cold read throughput against their baselines.
 pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let chunk = vec![b'd'; BATCH * SIZE];
     let batches = scale.stream_bytes / chunk.len();
@@ -89,7 +89,7 @@ fn write(dir: &Path, batches: usize) -> Result<Duration, Failure> {
             let tell = tell.clone();
             let records = vec![record.clone(); BATCH];
             log.append(records, WalSyncMode::OsCacheFlush, move |outcome| {
-                // The receiver is gone only when the run has failed already.
+                // The receiver is dropped only after the run has failed.
                 let _ = tell.send(outcome.map(drop).map_err(|error| error.to_string()));
             });
         }
@@ -102,7 +102,7 @@ fn write(dir: &Path, batches: usize) -> Result<Duration, Failure> {
 fn read_cold(dir: &Path, start: u32, messages: usize) -> Result<Duration, Failure> {
     let store = open(dir, start)?;
     let log = topic(&store);
-    // Recovery has read the files, so the kernel has them again.
+    // Recovery has loaded the files into the page cache again.
     limit::forget(dir)?;
     let (mut next, mut seen) = (Offset(0), 0);
     let begun = Instant::now();
@@ -122,7 +122,7 @@ fn read_cold(dir: &Path, start: u32, messages: usize) -> Result<Duration, Failur
 fn read(log: &TopicLog, from: Offset) -> Result<ReadBatch, Failure> {
     let (tell, answer) = mpsc::sync_channel(1);
     log.read(from, READ, move |outcome| {
-        // The receiver is gone only when the run has failed already.
+        // The receiver is dropped only after the run has failed.
         let _ = tell.send(outcome);
     });
     let outcome = answer.recv().map_err(|_| Failure::refused("a read was never answered"))?;

@@ -1,4 +1,4 @@
-//! Appends that wait for the disk: one at a time, many at a time, a thousand topics at a time.
+//! Measures fsynced appends: one at a time, many in flight, and across 1,000 topics.
 
 use super::limit::BareSync;
 use super::report::{Row, Target};
@@ -12,16 +12,16 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::time::{Duration, Instant};
 
-/// Appends in flight where there are many.
+/// Number of appends in flight in the throughput test.
 const IN_FLIGHT: usize = 256;
-/// Topics of a round.
+/// Number of topics appended to in each round.
 const TOPICS: u32 = 1_000;
 /// Size of a message, in bytes.
 const SIZE: usize = 1024;
-/// Turns that the engine and the bare disk take.
+/// Number of times the log and baseline measurements alternate.
 const TURNS: u32 = 10;
 
-/// Measures all of them.
+/// Measures the latency and throughput of fsynced appends against their baselines.
 pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let mut bare_file = BareSync::make(&scratch.sub("bare-sync"))?;
     let store = open(&scratch.sub("sync"), 1)?;
@@ -91,7 +91,7 @@ type Told = Result<(), String>;
 
 fn send(log: &TopicLog, record: Bytes, tell: SyncSender<Told>) {
     log.append(vec![record], WalSyncMode::FsyncBatch, move |outcome| {
-        // The receiver is gone only when the run has failed already.
+        // The receiver is dropped only after the run has failed.
         let _ = tell.send(outcome.map(drop).map_err(|error| error.to_string()));
     });
 }
@@ -111,7 +111,7 @@ fn append(log: &TopicLog) -> Result<Duration, Failure> {
     Ok(begun.elapsed())
 }
 
-/// Appends per second.
+/// Returns the appends per second achieved with [`IN_FLIGHT`] appends in flight.
 fn throughput(log: &TopicLog, count: usize) -> Result<f64, Failure> {
     let (tell, answers) = mpsc::sync_channel(IN_FLIGHT);
     let record = Bytes::from(vec![b'd'; SIZE]);
@@ -127,8 +127,8 @@ fn throughput(log: &TopicLog, count: usize) -> Result<f64, Failure> {
     Ok(count as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// A message to each of `topics`. Whoever waits is woken once, when the last one is answered: to be woken
-/// for each would be measured with the log.
+/// Times one append to each of `topics`. The caller wakes only once, after the last completes, so
+/// that wake-ups are not measured.
 fn round(topics: &[TopicLog]) -> Result<Duration, Failure> {
     let (tell, failures) = mpsc::sync_channel::<String>(topics.len());
     let stored = Arc::new(AtomicUsize::new(0));
@@ -138,7 +138,7 @@ fn round(topics: &[TopicLog]) -> Result<Duration, Failure> {
         let (tell, stored) = (tell.clone(), Arc::clone(&stored));
         log.append(vec![record.clone()], WalSyncMode::FsyncBatch, move |outcome| match outcome {
             Ok(_) => drop(stored.fetch_add(1, Relaxed)),
-            // The receiver is gone only when the run has failed already.
+            // The receiver is dropped only after the run has failed.
             Err(error) => drop(tell.send(error.to_string())),
         });
     }
