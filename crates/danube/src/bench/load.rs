@@ -117,8 +117,8 @@ pub struct Subject {
     /// Client protocol
     #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
     pub wire: Wire,
-    /// The broker's process id, for reporting its CPU time and memory; by default the local process
-    /// that listens on the client address
+    /// The broker's process id, for reporting its CPU time and memory [default: whoever listens at
+    /// the client address on this machine]
     #[arg(long, value_name = "PID")]
     pub pid: Option<u32>,
     /// Topics and schema subjects to delete after the run.
