@@ -1,11 +1,10 @@
-//! Who may call what: one closed table of all calls.
+//! The authorization table: for each RPC, the permission it needs, the resource it is needed on,
+//! and its side effects. The broker's authorization checks, the command line, its agent tools, the
+//! console and the reference pages all read this table. Permission names are those of the upstream
+//! Danube project.
 //!
-//! A row says which permission a call needs, on what, and what the call may change. The operations of
-//! the command line, their tools for agents, the console and the reference pages take it from here, and
-//! so does whoever guards the calls. Permissions are those of the official product, under its names.
-//!
-//! Law: every method of the contract has exactly one row (a test holds the two against each other), so a
-//! call that is not in the table is one that nobody can make.
+//! Invariant: every RPC of the protobuf contract has exactly one row (a test checks this). An RPC
+//! without a row cannot be called.
 
 use Effect::{Destructive, Read, Write};
 use Permission::{
@@ -15,33 +14,32 @@ use Permission::{
 use Resource::{Caller, Cluster, Each, Namespace, Subject, Topic};
 use danube_core::fault::Fault;
 
-/// What a caller must be allowed to do.
+/// A permission that a role can grant and an RPC can require.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
-    /// See that a topic is there, and where.
+    /// Look up whether a topic exists and which broker owns it.
     Lookup,
-    /// Publish.
+    /// Publish messages.
     Produce,
     /// Subscribe, receive and acknowledge.
     Consume,
-    /// Hand over messages in the name of others, as an edge device does.
+    /// Publish messages on behalf of other producers, as an edge device does.
     Replicate,
     /// Read messages without a subscription.
     ReadPayload,
-    /// Make, change and remove namespaces.
+    /// Create, change and delete namespaces.
     ManageNamespace,
-    /// See, make, change and remove topics and their subscriptions.
+    /// View, create, change and delete topics and their subscriptions.
     ManageTopic,
-    /// Read and register schemas, and say how topics validate.
+    /// Read and register schemas, and configure schema validation for topics.
     ManageSchema,
-    /// See brokers and what they do, and move topics between them.
+    /// View brokers and their activity, and move topics between brokers.
     ManageBroker,
-    /// Everything that concerns the cluster as a whole.
+    /// Administer cluster-wide state: membership, storage, security and manifests.
     ManageCluster,
 }
 
 impl Permission {
-    /// All ten.
     pub const ALL: [Permission; 10] = [
         Lookup,
         Produce,
@@ -55,7 +53,7 @@ impl Permission {
         ManageCluster,
     ];
 
-    /// Its name in roles.
+    /// Returns the permission's name as it is written in roles.
     pub fn as_str(self) -> &'static str {
         match self {
             Lookup => "Lookup",
@@ -71,71 +69,74 @@ impl Permission {
         }
     }
 
-    /// Reads its name; case, `-` and `_` do not matter.
+    /// Parses a permission name, ignoring case, `-` and `_`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with the names that there are.
+    /// [`Invalid`](crate::FaultKind::Invalid), listing the valid names.
     pub fn parse(text: &str) -> Result<Permission, Fault> {
         let bare = text.replace(['-', '_'], "");
         let found =
             Permission::ALL.into_iter().find(|one| one.as_str().eq_ignore_ascii_case(&bare));
         found.ok_or_else(|| {
             let names = Permission::ALL.map(Permission::as_str).join(", ");
-            Fault::invalid(format!("`{}` is no permission; there are {names}", text.escape_debug()))
+            Fault::invalid(format!(
+                "unknown permission `{}`; expected one of {names}",
+                text.escape_debug()
+            ))
         })
     }
 }
 
-/// On what a permission is needed.
+/// The kind of resource on which an RPC requires its permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource {
-    /// The whole cluster.
     Cluster,
-    /// The namespace that the request names.
+    /// The namespace named in the request.
     Namespace,
-    /// The topic that the request names, or the one that its consumer or producer belongs to.
+    /// The topic named in the request, or the topic of the consumer or producer that sends it.
     Topic,
-    /// The subject of schemas that the request names.
+    /// The schema subject named in the request.
     Subject,
-    /// Each topic of many: the answer has those on which its caller has the permission.
+    /// Each topic of a listing: the response contains only the topics on which the caller has the
+    /// permission.
     Each,
-    /// The caller itself, who needs no permission to be told of it.
+    /// The caller's own identity, which it may read without any permission.
     Caller,
 }
 
-/// What a call may change.
+/// The side effects that an RPC may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// Nothing.
+    /// The RPC changes nothing.
     Read,
-    /// It adds or sets something.
+    /// The RPC adds data or changes settings.
     Write,
-    /// It removes or moves data, or a place in it.
+    /// The RPC deletes or moves data, or moves a subscription's cursor.
     Destructive,
 }
 
-/// What there is to say about a call.
+/// The authorization rule for one RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Access {
-    /// Its path on the wire.
+    /// The gRPC path, such as `/danube.ProducerService/SendMessage`.
     pub call: &'static str,
-    /// What its caller must be allowed to do.
     pub permission: Permission,
-    /// On what.
+    /// The kind of resource on which the caller needs `permission`.
     pub resource: Resource,
-    /// The most that it may change.
+    /// The strongest side effect that the RPC may have.
     pub effect: Effect,
 }
 
 impl Access {
-    /// Whether it changes what administrators answer for, and not what clients do all day.
+    /// Returns whether the RPC is an administrative write, as opposed to a read or to routine
+    /// producer and consumer traffic.
     pub fn is_administration(&self) -> bool {
         let is_daily =
             matches!(self.permission, Lookup | Produce | Consume | Permission::Replicate);
         self.effect != Read && !is_daily
     }
 
-    /// The permission in a word; `none` where a caller needs none.
+    /// Returns the name of the required permission, or `none` if the RPC needs none.
     pub fn needs(&self) -> &'static str {
         match self.resource {
             Caller => "none",
@@ -153,7 +154,7 @@ const fn row(
     Access { call, permission, resource, effect }
 }
 
-/// All calls.
+/// The authorization rule of every RPC.
 #[rustfmt::skip]
 pub const CALLS: &[Access] = &[
     row("/danube.ProducerService/CreateProducer", Produce, Topic, Write),
@@ -164,13 +165,15 @@ pub const CALLS: &[Access] = &[
     row("/danube.ConsumerService/Nack", Consume, Topic, Write),
     row("/danube.ConsumerService/ExtendVisibility", Consume, Topic, Write),
     row("/danube.ConsumerService/ReportProgress", Consume, Topic, Write),
-    // Who may acknowledge a task unread may cancel it.
+    // Cancelling needs only `Consume`, because a consumer could equally ack the task without
+    // processing it.
     row("/danube.ConsumerService/CancelTaskTree", Consume, Topic, Destructive),
     row("/danube.task.v1.Tasks/CancelTasks", Consume, Topic, Destructive),
     row("/danube.task.v1.Tasks/CreateQueue", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/ListTasks", ReadPayload, Each, Read),
     row("/danube.task.v1.Tasks/ParkTask", Consume, Topic, Write),
-    // An answer is input, as a message is; so a worker cannot approve what it has asked about.
+    // Resuming supplies input, like publishing. Requiring `Produce` keeps a worker from approving
+    // its own request.
     row("/danube.task.v1.Tasks/ResumeTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/ProbeTask", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/SetSchedule", ManageTopic, Topic, Write),
@@ -236,7 +239,7 @@ pub const CALLS: &[Access] = &[
     row("/danube_admin.TopicAdmin/SampleTopicJson", ReadPayload, Topic, Read),
     row("/danube_admin.TopicAdmin/InferTopicSchema", ReadPayload, Topic, Read),
     row("/danube_admin.TopicAdmin/ExplainConsumerStall", ManageTopic, Topic, Read),
-    // On the source; the new topic needs `ManageTopic` as well.
+    // Checked on the source topic; the caller also needs `ManageTopic` on the new topic.
     row("/danube_admin.TopicAdmin/BranchTopic", ManageTopic, Topic, Write),
     row("/danube_admin.TopicAdmin/SeekSubscription", ManageTopic, Topic, Destructive),
     row("/danube_admin.TopicAdmin/ReplayDlq", ManageTopic, Topic, Destructive),
@@ -284,21 +287,23 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/FinalizeUpgrade", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/WhoAmI", Lookup, Caller, Read),
     row("/danube.control.v1.Control/CheckAccess", ManageCluster, Cluster, Read),
-    // To open one; each producer in it needs `Produce`, and each topic that is joined `Consume`.
+    // This opens the session. Within it, each producer needs `Produce` and each subscribed topic
+    // `Consume`.
     row("/danube.stream.v1.Stream/Session", Lookup, Topic, Write),
-    // Each opens a session, so they need what it needs.
+    // These two RPCs open a session, so they have the same rule as `Session`.
     row("/danube.stream.v1.Stream/Publish", Lookup, Topic, Write),
     row("/danube.stream.v1.Stream/Consume", Lookup, Topic, Write),
     row("/danube.stream.v1.Schemas/GetSchema", Lookup, Subject, Read),
 ];
 
-/// The one page that Prometheus asks for. It names topics, as an answer of `ListTopics` does.
+/// The authorization rule for the Prometheus endpoint. Metrics reveal topic names, so it needs
+/// `Lookup`, like `ListTopics`.
 pub const METRICS: Access = row("/metrics", Lookup, Cluster, Read);
 
-/// The row of `call`; what names a call that does not exist is not compiled.
+/// Returns the authorization rule for a gRPC path.
 ///
 /// # Panics
-/// When there is no such call.
+/// If the path is not in [`CALLS`]. In a const context this is a compile error.
 pub const fn of(call: &str) -> Access {
     let mut at = 0;
     while at < CALLS.len() {
@@ -310,11 +315,11 @@ pub const fn of(call: &str) -> Access {
     panic!("no such call in the table of permissions")
 }
 
-/// The row of a method as Rust has it: `of_method("TopicAdmin", "delete_topic")`. What names a method that
-/// does not exist is not compiled.
+/// Returns the authorization rule for an RPC given by its Rust method name, as in
+/// `of_method("TopicAdmin", "delete_topic")`.
 ///
 /// # Panics
-/// When there is no such method.
+/// If the method is not in [`CALLS`]. In a const context this is a compile error.
 pub const fn of_method(service: &str, method: &str) -> Access {
     let mut at = 0;
     while at < CALLS.len() {
@@ -326,7 +331,8 @@ pub const fn of_method(service: &str, method: &str) -> Access {
     panic!("no such method in the table of permissions")
 }
 
-/// Compares from the end: `/package.Service/MethodName` with `Service` and `method_name`.
+/// Returns whether the gRPC path `/package.Service/MethodName` matches `Service` and `method_name`,
+/// comparing from the end.
 const fn is_method(call: &[u8], service: &[u8], method: &[u8]) -> bool {
     let (mut end, mut left) = (call.len(), method.len());
     while left > 0 {
@@ -386,7 +392,7 @@ mod tests {
         for row in CALLS {
             let (service, method) = row.call.rsplit_once('/').expect("a path");
             let service = service.rsplit_once('.').expect("a package").1;
-            assert_eq!(of_method(service, method), *row, "as Rust has it, or as the wire does");
+            assert_eq!(of_method(service, method), *row, "found by service and method name");
         }
         assert_eq!(of_method("TopicAdmin", "delete_topic"), access);
     }

@@ -1,10 +1,8 @@
-//! What manifests have declared, and who changed what.
+//! Records what manifests have declared, and keeps an audit trail of recent administrative changes.
 //!
-//! For each owner of manifests the catalog keeps what was declared last of each object, so that the
-//! next apply knows what is no longer declared, and everybody can see what drifted away. Beside it
-//! is a trail of the latest changes by people.
-//!
-//! Law: everything that a client can make grow has a bound here.
+//! For each manifest owner, the catalog stores the last declaration of each object. The next apply
+//! uses it to find objects that are no longer declared, and drift detection compares it with the
+//! live state. Every collection here has a size limit.
 
 use super::{Catalog, Map};
 use crate::security::BindingKey;
@@ -18,42 +16,40 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Owners of manifests.
+/// Maximum number of manifest owners.
 pub const OWNERS_MAX: usize = 256;
-/// Objects that one owner has declared.
+/// Maximum number of objects that one manifest owner may declare.
 pub const OBJECTS_MAX: usize = 100_000;
-/// Changes by people that are remembered; the oldest gives way.
+/// Maximum number of entries in the audit trail; the oldest entry is evicted first.
 pub const TRAIL_LEN_MAX: usize = 1_000;
-/// Longest name of an owner, in bytes.
+/// Maximum length of a manifest owner's name, in bytes.
 pub const OWNER_LEN_MAX: usize = 64;
 
-/// Something that people change. Manifests can declare those of [`OBJECT_KINDS`], in the order in which they are made.
+/// Identifies a catalog object that an operator can change. Manifests can declare the kinds in
+/// [`OBJECT_KINDS`]; the variants sort in the order in which objects must be created.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum ObjectKey {
-    /// A namespace.
     Namespace(NamespaceName),
-    /// A schema subject.
     Schema(SubjectName),
-    /// A template, by its pattern.
+    /// A topic template, identified by its pattern.
     Template(TopicPattern),
-    /// A topic, by its base name.
+    /// A topic, identified by its name without a partition suffix.
     Topic(TopicName),
     /// A subscription of a topic, on all its partitions.
     Subscription(TopicName, SubscriptionName),
-    /// A role.
     Role(RoleName),
-    /// What gives roles to a principal.
+    /// A role binding, which grants roles to a principal.
     Binding(BindingKey),
-    /// The tokens that a subject has. They are revoked, and never declared.
+    /// The tokens issued to a subject. They can be revoked, but not declared in a manifest.
     Tokens(PrincipalName),
-    /// Where the log is stored beside the brokers' own disks.
+    /// The cluster's remote storage configuration.
     Storage,
-    /// Where what was published is until the shared store has it.
+    /// The write buffer, which holds published messages until they reach remote storage.
     WriteBuffer,
-    /// What a load is, and whether topics move by it.
+    /// The load manager's settings: how broker load is computed and whether topics are rebalanced.
     LoadManager,
-    /// A broker of the cluster; never declared.
+    /// A broker of the cluster. Manifests cannot declare brokers.
     Broker(NodeId),
 }
 
@@ -72,7 +68,7 @@ pub const OBJECT_KINDS: [&str; 10] = [
 ];
 
 impl ObjectKey {
-    /// One of [`OBJECT_KINDS`], `tokens` or `broker`.
+    /// Returns the object's kind: one of [`OBJECT_KINDS`], `tokens` or `broker`.
     pub fn kind(&self) -> &'static str {
         match self {
             ObjectKey::Namespace(_) => "namespace",
@@ -90,7 +86,7 @@ impl ObjectKey {
         }
     }
 
-    /// The format level that a broker must know to read it.
+    /// Returns the catalog format level that a broker must support to read this key.
     pub(crate) fn level(&self) -> u32 {
         match self {
             ObjectKey::WriteBuffer => 14,
@@ -103,7 +99,8 @@ impl ObjectKey {
         }
     }
 
-    /// Its name; a subscription's is `/namespace/topic:subscription`, a binding's begins with its scope.
+    /// Returns the object's name. A subscription's name is `/namespace/topic:subscription`; a
+    /// binding's name begins with its scope.
     pub fn name(&self) -> String {
         match self {
             ObjectKey::Namespace(name) => name.to_string(),
@@ -138,7 +135,8 @@ impl TryFrom<String> for ObjectKey {
     type Error = Fault;
 
     fn try_from(text: String) -> Result<ObjectKey, Fault> {
-        let malformed = || Fault::invalid(format!("`{text}` is not the name of an object"));
+        let malformed =
+            || Fault::invalid(format!("`{text}` is not a valid object key; expected KIND:NAME"));
         let (kind, name) = text.split_once(':').ok_or_else(malformed)?;
         match kind {
             "namespace" => NamespaceName::parse(name).map(ObjectKey::Namespace),
@@ -164,38 +162,37 @@ impl TryFrom<String> for ObjectKey {
     }
 }
 
-/// Fields of an object, by name.
+/// The fields of a catalog object, keyed by the names that manifests use.
 pub type Fields = BTreeMap<String, Value>;
 
-/// What a manifest declared last of an object.
+/// The most recent declaration of an object by a manifest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AppliedRecord {
-    /// The declared fields.
     pub fields: Fields,
-    /// When.
+    /// When the manifest was applied.
     pub at: WallMs,
-    /// Who applied it, as far as the broker knows.
+    /// The caller that applied the manifest, as identified by the broker.
     pub by: String,
 }
 
-/// One change by a person or a program, as far as the broker knows.
+/// One administrative change in the catalog's audit trail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TrailLine {
-    /// When.
     pub at: WallMs,
-    /// Who.
+    /// The caller that requested the change, as identified by the broker.
     pub by: String,
-    /// The change, for example `set_failure_policy`.
+    /// The kind of change, for example `set_failure_policy`.
     pub change: String,
-    /// What was changed.
+    /// The object that was changed.
     pub object: ObjectKey,
 }
 
 impl TrailLine {
-    /// Whether it is about `key`. What is set for the write buffer and for the brokers' own disks is written down as part
-    /// of the storage, though a manifest does not declare it there.
+    /// Returns whether this entry records a change to `key`. Write buffer and local log changes are
+    /// stored under the storage key, although manifests do not declare them there, so they are told
+    /// apart by the kind of change.
     pub fn is_about(&self, key: &ObjectKey) -> bool {
         match self.change.as_str() {
             "configure_write_buffer" => *key == ObjectKey::WriteBuffer,
@@ -205,10 +202,10 @@ impl TrailLine {
     }
 }
 
-/// The objects of one owner.
+/// The objects that one manifest owner has declared, with the last declaration of each.
 pub type Objects = Map<ObjectKey, AppliedRecord>;
 
-/// What manifests have declared, and the trail.
+/// The declarations of all manifest owners, and the audit trail.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Applied {
@@ -224,22 +221,22 @@ impl Applied {
 }
 
 impl Catalog {
-    /// Who has applied manifests, and what of.
+    /// Returns each manifest owner with the objects that it has declared.
     pub fn owners(&self) -> impl Iterator<Item = (&str, &Objects)> {
         self.applied.owners.iter().map(|(owner, objects)| (owner.as_str(), objects))
     }
 
-    /// What `owner` declared last of each object.
+    /// Returns the last declaration of each object in the manifests of `owner`.
     pub fn applied_by(&self, owner: &str) -> Option<&Objects> {
         self.applied.owners.get(owner)
     }
 
-    /// Whose manifest declares `key`.
+    /// Returns the owner of the manifest that declares `key`.
     pub fn owner_of(&self, key: &ObjectKey) -> Option<&str> {
         self.owners().find(|(_, objects)| objects.contains_key(key)).map(|(owner, _)| owner)
     }
 
-    /// The latest changes by people, oldest first.
+    /// Returns the audit trail of recent administrative changes, oldest first.
     pub fn trail(&self) -> impl DoubleEndedIterator<Item = &TrailLine> {
         self.applied.trail.values()
     }
@@ -263,22 +260,25 @@ impl Catalog {
         if !owners.contains_key(owner) {
             if owner.is_empty() || owner.len() > OWNER_LEN_MAX {
                 return Err(Fault::invalid(format!(
-                    "owner `{}` has {} bytes, not 1 to {OWNER_LEN_MAX}",
+                    "manifest owner `{}` has {} bytes; the name must have 1 to \
+                     {OWNER_LEN_MAX} bytes",
                     owner.escape_debug(),
                     owner.len()
                 )));
             }
             if owners.size() >= OWNERS_MAX {
                 return Err(Fault::exhausted(format!(
-                    "{OWNERS_MAX} owners have applied manifests; use one of theirs"
+                    "the limit of {OWNERS_MAX} manifest owners is reached; use an existing \
+                     owner"
                 )));
             }
             owners.insert_mut(owner.to_owned(), Map::new_sync());
         }
-        let objects = owners.get_mut(owner).expect("it is there by now");
+        let objects = owners.get_mut(owner).expect("the owner was inserted above");
         if !objects.contains_key(key) && objects.size() >= OBJECTS_MAX {
             return Err(Fault::exhausted(format!(
-                "owner `{owner}` has declared {OBJECTS_MAX} objects; split its manifest"
+                "manifest owner `{owner}` has reached the limit of {OBJECTS_MAX} objects; \
+                 split its manifest"
             )));
         }
         objects.insert_mut(key.clone(), record);

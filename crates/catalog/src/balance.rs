@@ -1,10 +1,12 @@
-//! The load of brokers, and which topics to move so that it is even.
+//! Computes a load score for each broker and plans topic moves that even out the scores.
 //!
-//! A load is the sum of what a broker's topics weigh, and of its memory; so the effect of a move is known before it is made. What
-//! this leaves to others: measuring, when topics move by themselves ([`Balancer`]), and moving anything.
+//! A broker's score is the sum of its topics' weights plus a term for memory use, so the effect of
+//! a move is known in advance. A broker that has not reported its load is treated as unknown, not
+//! idle: it neither gives nor receives topics. [`Balancer`] decides when to rebalance
+//! automatically.
 //!
-//! Law: each move makes the difference between its two brokers smaller, and so the deviation of all; plans come to an
-//! end. A broker that has not reported is unknown, never idle: it neither gives nor gets.
+//! Invariant: each move reduces the difference between its two brokers, and thus the standard
+//! deviation of all scores, so planning terminates.
 
 mod balancer;
 #[cfg(test)]
@@ -20,81 +22,85 @@ use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Percent of processor and of memory that count as none: what idle brokers differ by is no load.
+/// CPU and memory use up to this percentage counts as zero load, so that differences between idle
+/// brokers are ignored.
 const IDLE: f64 = 10.0;
-/// Percent of either from which on it counts double with `weighted_load`.
+/// With the `weighted_load` strategy, CPU or memory counts double once a broker uses more than this
+/// percentage of it.
 const SCARCE: f64 = 70.0;
-/// What a topic is by itself, in the official formula.
+/// The base weight of an idle topic in the upstream Danube project's load formula.
 const TOPIC: f64 = 0.2;
-/// A broker is busy from so much activity above that of the calmest one, and is so no more below half of it.
+/// A broker is marked busy when its activity score exceeds that of the least active broker by this
+/// margin. The mark is cleared below half the margin.
 const BUSY: f64 = 10.0;
-/// Loads that differ by less than this part of the greater one are even.
+/// Two load scores count as balanced if they differ by less than this fraction of the greater one.
 const EVEN: f64 = 0.02;
-/// The part of a difference that a move may carry: with more it would do little but change who has more.
+/// Maximum fraction of the load difference between two brokers that one move may transfer. A larger
+/// move would merely reverse the imbalance.
 const CARRIED_MAX: f64 = 0.7;
 
-/// What a broker has to do.
+/// The resource use and topic activity that a broker reports to the leader for load balancing.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// Of all its processors, in percent.
+    /// CPU use across all cores, in percent.
     pub cpu: f64,
-    /// Of the memory that it may have, in percent.
+    /// Memory use, in percent of the broker's memory limit.
     pub memory: f64,
-    /// What its log takes in.
+    /// Write throughput of the broker's local log.
     pub megabytes_per_s: f64,
-    /// Those that are not idle.
+    /// The activity of each topic that is not idle.
     pub topics: BTreeMap<TopicId, Activity>,
 }
 
-/// What a topic has to do.
+/// The traffic on one topic, as reported for load balancing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Activity {
-    /// Published and finished.
+    /// Messages published plus messages finished by consumers, per second.
     pub messages_per_s: f64,
-    /// Producers and consumers.
+    /// Number of connected producers and consumers.
     pub clients: u64,
-    /// Unfinished messages.
+    /// Number of messages that consumers have not finished.
     pub backlog: u64,
 }
 
-/// How much a broker has, once all moves are done.
+/// The load that a broker will have once all pending topic moves complete.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Load {
-    /// By the cluster's strategy.
+    /// The load score under the cluster's assignment strategy.
     pub score: f64,
-    /// Topics and topic partitions.
+    /// Number of topics and topic partitions.
     pub topics: u64,
 }
 
-/// A topic that is to go to another broker, with its partitions and dead letters.
+/// A planned move of a topic, with its partitions and dead-letter topics, to another broker.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Move {
-    /// Each of them, with the change that sends it there.
+    /// Each topic or partition to move, with the catalog change that reassigns it.
     pub topics: Vec<(TopicName, AssignTopic)>,
-    /// Who has it.
+    /// The current owner.
     pub from: NodeId,
-    /// What it weighs.
+    /// The load score that moves with the topics.
     pub weight: f64,
-    /// Why, for people.
+    /// A human-readable reason for the move.
     pub reason: String,
 }
 
-/// The brokers that take topics, and what weighs on them.
+/// The load scores of the brokers that accept topics, and the weights of the topics.
 #[derive(Debug, Clone)]
 pub struct Scales<'a> {
     catalog: &'a Catalog,
-    /// By broker.
     pub loads: BTreeMap<NodeId, Load>,
-    /// What an idle topic weighs, and what others weigh beside that.
+    /// The base weight of every topic. `active` holds the additional weight of topics with traffic.
     idle: f64,
     active: BTreeMap<TopicId, f64>,
 }
 
 impl Report {
-    /// Each topic with the official measure of its activity, and with the percent of processor that go with it. Bytes and
-    /// processor are shared out by messages.
+    /// Returns, for each topic, its activity score (by the upstream Danube project's formula) and
+    /// its share of CPU in percent. The broker's throughput and CPU are apportioned by message
+    /// rate.
     fn shares(&self) -> impl Iterator<Item = (TopicId, f64, f64)> {
         let all: f64 = self.topics.values().map(|it| it.messages_per_s).sum();
         self.topics.iter().map(move |(id, it)| {
@@ -107,7 +113,8 @@ impl Report {
     }
 }
 
-/// How much it counts by the catalog's strategy: that a topic is there, its activity, processor, and memory.
+/// Returns the coefficients of the load score under the configured strategy, in this order: per
+/// topic, topic activity, CPU, memory.
 fn factors(catalog: &Catalog, reports: &BTreeMap<NodeId, Report>) -> [f64; 4] {
     let [topics, cpu, memory] = match catalog.load_manager().rules().assignment_strategy {
         "fair" => return [1.0, 0.0, 0.0, 0.0],
@@ -119,7 +126,7 @@ fn factors(catalog: &Catalog, reports: &BTreeMap<NodeId, Report>) -> [f64; 4] {
                 _ => [0.25, 0.25, 0.5],
             };
             let activity: f64 = reports.values().flat_map(Report::shares).map(|it| it.1).sum();
-            // In percent of what all brokers have.
+            // Normalize to a percentage of the cluster's total topic load.
             [topics * 100.0 / (activity + TOPIC * catalog.topics.size().max(1) as f64), cpu, memory]
         }
         _ => [0.3, 0.35, 0.35],
@@ -127,7 +134,9 @@ fn factors(catalog: &Catalog, reports: &BTreeMap<NodeId, Report>) -> [f64; 4] {
     [TOPIC * topics, topics, cpu, memory]
 }
 
-/// Which of these, sorted by weight, leaves the least of a `difference` between two brokers.
+/// Returns the index of the placement group whose move best evens out a load `difference` between
+/// two brokers. `movable` must be sorted by weight; groups of more than `topics_max` topics are
+/// skipped.
 fn best_fit(movable: &[(f64, Company<'_>)], difference: f64, topics_max: usize) -> Option<usize> {
     let up_to = |part: f64| movable.partition_point(|(weight, _)| *weight <= part * difference);
     let is_allowed = |at: &usize| movable[*at].1.len() <= topics_max;
@@ -138,7 +147,7 @@ fn best_fit(movable: &[(f64, Company<'_>)], difference: f64, topics_max: usize) 
 }
 
 impl<'a> Scales<'a> {
-    /// Weighs by what these brokers have reported.
+    /// Computes the load scores from the brokers' reports. Brokers without a report are left out.
     pub fn new(catalog: &'a Catalog, reports: &BTreeMap<NodeId, Report>) -> Scales<'a> {
         let [idle, activity, cpu, memory] = factors(catalog, reports);
         let takers = catalog.brokers().filter(|(_, broker)| broker.takes_topics());
@@ -167,7 +176,7 @@ impl<'a> Scales<'a> {
         }
     }
 
-    /// The mean of the loads, and their standard deviation.
+    /// Returns the mean and the standard deviation of the brokers' load scores.
     pub fn spread(&self) -> (f64, f64) {
         let (scores, count) =
             (|| self.loads.values().map(|it| it.score), self.loads.len().max(1) as f64);
@@ -175,13 +184,14 @@ impl<'a> Scales<'a> {
         (mean, (scores().map(|score| (score - mean).powi(2)).sum::<f64>() / count).sqrt())
     }
 
-    /// Their coefficient of variation: 0 is even.
+    /// Returns the coefficient of variation of the brokers' load scores; 0 is perfectly balanced.
     pub fn imbalance(&self) -> f64 {
         let (mean, deviation) = self.spread();
         if mean > 0.0 { deviation / mean } else { 0.0 }
     }
 
-    /// Who has become busy, or is so no more. The number of topics is left out here, as new ones are placed by it anyway.
+    /// Returns a catalog change for each broker whose busy flag must be set or cleared. Topic
+    /// counts are ignored here, because the placement of new topics already considers them.
     pub fn busy(&self) -> Vec<SetBrokerBusy> {
         let activity = |load: &Load| load.score - self.idle * load.topics as f64;
         let calmest = self.loads.values().map(activity).fold(f64::INFINITY, f64::min);
@@ -194,7 +204,8 @@ impl<'a> Scales<'a> {
         changes.collect()
     }
 
-    /// What to move of the topics that `may_move`, at most so many, so that loads are even; they are so here afterwards.
+    /// Plans moves that balance the load, moving at most `topics_max` topics and only those that
+    /// `may_move` accepts. Updates the scores in `self` as if the moves were done.
     pub fn plan(&mut self, mut topics_max: usize, may_move: impl Fn(&Topic) -> bool) -> Vec<Move> {
         let (mut movable, mut moves) = (self.movable(may_move), Vec::new());
         loop {
@@ -215,13 +226,15 @@ impl<'a> Scales<'a> {
             let topics = company.into_iter().map(|(name, it)| {
                 (name.clone(), AssignTopic { topic: it.id, epoch: it.epoch, to, is_free: false })
             });
-            let reason =
-                format!("their loads are {most:.2} and {least:.2}, and it weighs {weight:.2}");
+            let reason = format!(
+                "the brokers' loads are {most:.2} and {least:.2}, and the topic's load is \
+                     {weight:.2}"
+            );
             moves.push(Move { topics: topics.collect(), from, weight, reason });
         }
     }
 
-    /// What each broker can give away, the lightest first.
+    /// Returns each broker's movable placement groups with their weights, lightest first.
     fn movable(
         &self,
         may_move: impl Fn(&Topic) -> bool,

@@ -1,9 +1,9 @@
-//! The brokers of a cluster, as they have agreed: where each is, whether it takes topics, and which it has.
+//! The registered brokers of a cluster (addresses, state and topic counts), and the placement of
+//! topics on them. The leader detects unreachable brokers and records that here; voting membership
+//! is kept by Raft.
 //!
-//! What this leaves to others: who is alive (the leader hears of it, and says so here), and who has a vote (the consensus).
-//!
-//! Law: a topic goes to a broker that is there and takes some; it stays with the topics that it works with, which are the
-//! partitions of its name and their dead letters, so that a dead letter and what it was are in one log.
+//! Invariant: a topic's partitions and dead-letter topics are placed on one broker, so that a dead
+//! letter and its original message are in the same log.
 
 use crate::{Catalog, Map, Topic, is_audit_topic};
 use danube_core::fault::Fault;
@@ -14,86 +14,88 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Longest address, and longest reason, in bytes.
+/// Maximum length of a broker's address or state reason, in bytes.
 pub const BROKER_TEXT_LEN_MAX: usize = 512;
 
-/// A broker of a cluster.
+/// The catalog's record of one broker in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Broker {
-    /// Where it is.
+    /// The broker's advertised addresses.
     pub at: BrokerAddresses,
-    /// Whether it takes topics.
     pub state: BrokerState,
-    /// Why that is so, as somebody said.
+    /// The reason that the operator gave for the broker's current state.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// Since when nothing is heard of it; `None` for one that is there.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// When the broker became unreachable; `None` while it is reachable.
+    #[serde(rename = "away_since", default, skip_serializing_if = "Option::is_none")]
     pub away_since: Option<WallMs>,
-    /// The last start that had its log open; 0 for none. That of a broker which was alone once is the catalog's own.
+    /// The last incarnation (process start) of this broker that opened its log; 0 if none has. For
+    /// a formerly standalone broker, the catalog's own `log_opened` applies instead.
     #[serde(default = "no_start", skip_serializing_if = "is_no_start")]
     pub log_opened: Incarnation,
-    /// The format level that it knows.
+    /// The highest catalog format level that this broker supports.
     pub level: u32,
-    /// Whether it has so much more to do than others that new topics go to them. Level 12.
+    /// Whether this broker's load is so far above the others' that new topics avoid it. Needs
+    /// format level 12.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
-    /// How often failovers of its topics were begun.
+    /// Number of failovers that have been started for this broker's topics.
     #[serde(default)]
     pub(crate) failovers: u64,
-    /// Topics that failed over from it, until it has recovered what its disk has of them.
-    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    /// The topics that failed over from this broker, and whose remaining local messages it has not
+    /// yet recovered.
+    #[serde(rename = "tails", default, skip_serializing_if = "Map::is_empty")]
     pub tails: Map<TopicId, Tail>,
 }
 
-/// What a broker's disk has of a topic that went on without it.
+/// The end of a topic's log that may exist only on its former owner's disk after a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tail {
-    /// From this offset on it may have acknowledged messages that the heir lacks; `None` where each waited for the store.
+    /// The first offset from which the former owner may hold acknowledged messages that the
+    /// successor lacks. `None` if every publish waited for remote storage, so that none is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unshipped_from: Option<Offset>,
 }
 
-/// Where a broker is.
+/// The network addresses that a broker advertises.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BrokerAddresses {
-    /// For clients, with scheme.
+    /// The URL for producers and consumers, including the scheme.
     pub broker: String,
-    /// For administrators, with scheme.
+    /// The URL of the admin API, including the scheme.
     pub admin: String,
-    /// For people and Prometheus, with scheme.
+    /// The URL of the web console and Prometheus metrics, including the scheme.
     pub http: String,
-    /// For other brokers.
+    /// The address for Raft and peer RPCs.
     pub raft: String,
-    /// Where clients connect instead of `broker`, with scheme.
+    /// The URL of a proxy that clients connect to instead of `broker`, including the scheme.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
 }
 
 impl BrokerAddresses {
-    /// Where clients connect.
+    /// Returns the URL that clients connect to: the proxy if there is one, otherwise the broker.
     pub fn connect_url(&self) -> &str {
         self.proxy.as_ref().unwrap_or(&self.broker)
     }
 }
 
-/// Whether a broker takes topics.
+/// The administrative state of a broker, which decides whether it accepts new topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BrokerState {
-    /// It does.
+    /// The broker accepts new topics.
     Active,
-    /// It does not, and gives away those that it has.
+    /// The broker accepts no new topics and is moving its topics to other brokers.
     Draining,
-    /// It does not, and has none to give.
+    /// The broker accepts no new topics and has none left to move.
     Drained,
 }
 
 impl BrokerState {
-    /// The word that people read.
     pub fn as_str(self) -> &'static str {
         match self {
             BrokerState::Active => "active",
@@ -112,52 +114,55 @@ fn is_no_start(start: &Incarnation) -> bool {
 }
 
 impl Broker {
-    /// Whether it gets new topics.
+    /// Returns whether new topics may be placed on this broker: it is active and reachable.
     pub fn takes_topics(&self) -> bool {
         self.state == BrokerState::Active && self.away_since.is_none()
     }
 }
 
 impl Topic {
-    /// Whether another broker can serve it at once when its owner is gone, because it keeps nothing.
+    /// Returns whether the topic stores no messages, so that another broker can serve it
+    /// immediately when its owner fails.
     pub fn is_free_to_go(&self) -> bool {
         self.persistence() == Persistence::None
     }
 
-    /// The broker that has it when all moves are done.
+    /// Returns the broker that will own the topic once a pending move completes.
     pub fn goes_to(&self) -> NodeId {
         self.moving_to.unwrap_or(self.owner)
     }
 }
 
 impl Catalog {
-    /// The brokers of the cluster, by number; none where one is alone.
+    /// Returns the cluster's brokers, ordered by node ID. Empty for a standalone broker.
     pub fn brokers(&self) -> impl Iterator<Item = (NodeId, &Broker)> {
         self.brokers.iter().map(|(node, broker)| (*node, broker))
     }
 
-    /// The broker with that number.
     pub fn broker(&self, node: NodeId) -> Option<&Broker> {
         self.brokers.get(&node)
     }
 
-    /// How many topics and topic partitions `node` owns.
+    /// Returns the number of topics and topic partitions that `node` owns.
     pub fn topics_owned(&self, node: NodeId) -> u64 {
         self.owned.get(&node).copied().unwrap_or(0)
     }
 
-    /// The last process start of `node` that had its log open; 0 for none.
+    /// Returns the last incarnation (process start) of `node` that opened its log, or 0 if none
+    /// has.
     pub fn log_opened_by(&self, node: NodeId) -> Incarnation {
         match self.brokers.get(&node) {
             Some(broker) if !node.is_alone() => broker.log_opened,
-            // Below level 5 no start was recorded. A topic shows that the first start got that far.
+            // Below format level 5 this was not recorded. An existing topic proves that the first
+            // incarnation opened the log.
             _ if node.is_alone() && self.level < 5 && !self.topics.is_empty() => Incarnation(1),
             _ if node.is_alone() => self.log_opened,
             _ => no_start(),
         }
     }
 
-    /// Who is to own a new topic that `proposer` makes.
+    /// Chooses the owner of a new topic: the owner of a related partition or dead-letter topic,
+    /// else the least loaded broker, else `proposer`.
     pub(crate) fn owner_of_new(&self, name: &TopicName, proposer: NodeId) -> NodeId {
         if self.brokers.is_empty() || is_audit_topic(name) {
             return proposer;
@@ -172,14 +177,15 @@ impl Catalog {
         owners.next().or_else(|| self.least_loaded(None)).unwrap_or(proposer)
     }
 
-    /// The brokers that take topics of `from`, with how many each has.
+    /// Returns the brokers other than `from` that accept topics, each with its topic count.
     pub(crate) fn takers(&self, from: NodeId) -> BTreeMap<NodeId, u64> {
         let takers = self.brokers().filter(|(node, it)| it.takes_topics() && *node != from);
         takers.map(|(node, _)| (node, self.topics_owned(node))).collect()
     }
 
-    /// Who is to get each of these topics of `from`: whoever has the fewest by then; partitions and their dead letters
-    /// stay together. `None` where nobody takes any.
+    /// Chooses a new owner for each of the given topics of broker `from`, always picking the broker
+    /// with the fewest topics so far. Partitions and their dead-letter topics stay together.
+    /// Returns `None` if no other broker accepts topics.
     pub fn heirs<'a>(
         &self,
         from: NodeId,
@@ -201,14 +207,16 @@ impl Catalog {
         heirs.collect()
     }
 
-    /// The broker with the fewest topics of those that take some, beside `not`; a busy one only where all are.
+    /// Returns the broker with the fewest topics among those that accept topics, excluding
+    /// `excluded`. A busy broker is chosen only if all are busy.
     pub(crate) fn least_loaded(&self, not: Option<NodeId>) -> Option<NodeId> {
         let takers =
             self.brokers().filter(|(node, broker)| broker.takes_topics() && Some(*node) != not);
         takers.min_by_key(|(node, it)| (it.is_busy, self.topics_owned(*node))).map(|(node, _)| node)
     }
 
-    /// Gives a topic to `owner`, in a new epoch.
+    /// Makes `owner` the topic's owner, increments the topic's epoch and clears any pending move or
+    /// failover.
     pub(crate) fn give(&mut self, name: &TopicName, owner: NodeId) {
         let Some(topic) = self.topic_mut(name) else { return };
         let before = std::mem::replace(&mut topic.owner, owner);
@@ -229,7 +237,8 @@ impl Catalog {
         }
     }
 
-    /// Where the topics are that a broker cannot serve, because another one has them: what to say to who asks.
+    /// Returns the error text for clients of a topic whose owner is unreachable, or `None` if the
+    /// owner is reachable.
     pub fn why_away(&self, topic: &Topic, now: WallMs) -> Option<String> {
         let owner = topic.owner;
         let since = self.broker(owner)?.away_since?;
@@ -241,15 +250,15 @@ impl Catalog {
             (None, Persistence::Wal) => "its disk has the only copy".to_owned(),
             (None, _) => "no other broker can take the topic at the moment".to_owned(),
         };
-        Some(format!("broker {owner} has been away for {seconds} s, and {why}"))
+        Some(format!("broker {owner} has been unreachable for {seconds} s, and {why}"))
     }
 }
 
-/// Whether a text may be kept.
+/// Checks that `text` fits [`BROKER_TEXT_LEN_MAX`]. `what` names the value in the error.
 pub(crate) fn check_text(what: &str, text: &str) -> Result<(), Fault> {
     if text.len() > BROKER_TEXT_LEN_MAX {
         return Err(Fault::invalid(format!(
-            "{what} has {} bytes, and may have {BROKER_TEXT_LEN_MAX}",
+            "{what} has {} bytes; at most {BROKER_TEXT_LEN_MAX} are allowed",
             text.len()
         )));
     }

@@ -1,42 +1,40 @@
-//! How a cluster does, in words: whether it is healthy, what it survives now, and what to do next.
-//!
-//! What this leaves to others: who has a vote, and who answers.
-//!
-//! Law: a cluster is healthy only where every broker answers; what is wrong comes first, with what helps.
+//! Produces a human-readable health report for the cluster: its status, which failures it can
+//! survive, and what the operator should do next. The caller supplies Raft membership and liveness.
+//! A cluster is healthy only if every broker responds, and problems are listed first.
 
 use crate::{BrokerState, Catalog};
 use danube_core::ids::{NodeId, WallMs};
 use std::collections::BTreeMap;
 
-/// A member of the consensus.
+/// The voting status and liveness of one Raft member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Presence {
-    /// The broker.
     pub node: NodeId,
-    /// Whether it has a vote.
+    /// Whether the member is a voter rather than a learner.
     pub votes: bool,
-    /// Whether it answers.
+    /// Whether the member is responding.
     pub is_alive: bool,
 }
 
-/// The folders in a shared directory that one broker cannot use: the cause, by the folder's owner.
+/// The folders in shared file system storage that one broker cannot access, keyed by the broker
+/// that owns the folder, with the error for each.
 type UnusableFolders = BTreeMap<NodeId, String>;
 
-/// How a cluster does.
+/// A health report for the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnosis {
     /// `healthy`, `degraded` or `no quorum`.
     pub health: &'static str,
-    /// What there is to know.
+    /// The problems found, followed by informational findings.
     pub findings: Vec<Finding>,
 }
 
-/// One thing to know of a cluster.
+/// One item of a cluster health report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// A sentence.
+    /// A sentence that describes the finding.
     pub what: String,
-    /// What to do about it, if anything.
+    /// The suggested remedy, if there is one.
     pub next: Option<String>,
 }
 
@@ -49,13 +47,13 @@ fn topics(count: usize) -> String {
 }
 
 impl Catalog {
-    /// How the cluster of these members does.
+    /// Returns a health report for the cluster with the given Raft members.
     pub fn diagnose(&self, members: &[Presence], now: WallMs) -> Diagnosis {
         self.diagnose_with_folders(members, &BTreeMap::new(), now)
     }
 
-    /// Diagnoses a cluster whose brokers have checked their access to a shared directory. In
-    /// `checks`, a broker that did not report has `None`.
+    /// Returns a health report that includes each broker's check of its access to the shared
+    /// storage directory. In `checks`, a broker that did not report has `None`.
     pub fn diagnose_with_folders(
         &self,
         members: &[Presence],
@@ -63,7 +61,7 @@ impl Catalog {
         now: WallMs,
     ) -> Diagnosis {
         if self.brokers.is_empty() {
-            let what = "This broker is alone: while it is away, nothing is served.";
+            let what = "This broker is standalone: while it is down, nothing is served.";
             let next = "for a cluster, start it with --mode cluster, and others with --join";
             return Diagnosis { health: "healthy", findings: vec![finding(what, next)] };
         }
@@ -92,7 +90,7 @@ impl Catalog {
             .filter(|(_, it)| it.state != BrokerState::Active && it.away_since.is_none());
         findings.extend(idle.map(|(node, _)| {
             let next = format!("danube ctl brokers activate --broker-id {node}");
-            finding(format!("Broker {node} takes no topics."), next)
+            finding(format!("Broker {node} accepts no new topics."), next)
         }));
         if self.brokers().any(|(_, broker)| broker.level > self.level) {
             findings.push(finding("An upgrade is under way.", "danube ctl cluster upgrade-status"));
@@ -100,7 +98,8 @@ impl Catalog {
         Diagnosis { health, findings }
     }
 
-    /// What is wrong with a broker.
+    /// Returns a finding if the broker is unreachable or is still recovering messages after a
+    /// failover.
     fn trouble(&self, member: &Presence, now: WallMs) -> Option<Finding> {
         let (node, broker) = (member.node, self.broker(member.node));
         let tails = broker.into_iter().flat_map(|it| it.tails.values());
@@ -108,15 +107,15 @@ impl Catalog {
         let mut what = match broker.and_then(|it| it.away_since) {
             Some(since) => {
                 format!(
-                    "Broker {node} has been away for {} s.",
+                    "Broker {node} has been unreachable for {} s.",
                     now.0.saturating_sub(since.0) / 1000
                 )
             }
-            None if !member.is_alive => format!("Broker {node} does not answer."),
+            None if !member.is_alive => format!("Broker {node} does not respond."),
             None if tails == 0 => return None,
             None => {
                 let what = format!(
-                    "Broker {node} publishes again what only its disk has of {}.",
+                    "Broker {node} is republishing messages of {} that exist only on its disk.",
                     topics(tails)
                 );
                 return Some(finding(what, ""));
@@ -124,7 +123,7 @@ impl Catalog {
         };
         if tails > 0 {
             what += &format!(
-                " Its disk may have the last messages of {} that went on without it.",
+                " Its disk may have the last messages of {} that failed over to other brokers.",
                 topics(tails)
             );
         }
@@ -136,19 +135,21 @@ impl Catalog {
         Some(finding(what, format!("start it again; if its disk is lost: danube ctl {command}")))
     }
 
-    /// What topics survive.
+    /// Returns a finding on whether topics can fail over when their broker is lost.
     fn durability(&self, is_storage_usable: bool) -> Option<Finding> {
         let pinned: usize = self.brokers().map(|(node, _)| self.pinned(node).count()).sum();
         Some(match (pinned, self.storage()) {
             (_, None) => finding(
-                "There is no shared storage: topics that keep messages wait for their broker while it is away.",
+                "There is no shared storage: topics that store messages are unavailable \
+                 while their broker is down.",
                 "danube ctl cluster storage object-store, or shared-fs",
             ),
             (0, Some(_)) if !is_storage_usable => return None,
-            (0, Some(_)) => finding("Every topic goes on elsewhere when its broker is lost.", ""),
+            (0, Some(_)) => finding("Every topic fails over when its broker is lost.", ""),
             (_, Some(_)) => finding(
                 format!(
-                    "Shared storage is not promised for {}: such a topic waits while its broker is away.",
+                    "Shared storage is not enabled for {}: such a topic is unavailable while \
+                     its broker is down.",
                     topics(pinned)
                 ),
                 "danube ctl topics configure TOPIC --persistence wal_shipped",
@@ -157,7 +158,8 @@ impl Catalog {
     }
 }
 
-/// Describes the folders that one broker cannot use, with the cause for the first.
+/// Returns a finding for the shared storage folders that one broker cannot access, quoting the
+/// error for the first.
 fn folder_finding(node: NodeId, unusable: &UnusableFolders) -> Option<Finding> {
     let what = match unusable.get(&node) {
         Some(cause) => format!(
@@ -178,7 +180,8 @@ fn folder_finding(node: NodeId, unusable: &UnusableFolders) -> Option<Finding> {
     Some(finding(what, next))
 }
 
-/// Whether there is a quorum, and how many more votes may be lost.
+/// Returns whether the cluster has a quorum, and a finding that says how many more voters it can
+/// lose.
 fn votes(members: &[Presence]) -> (bool, Finding) {
     let voters = members.iter().filter(|it| it.votes).count();
     let alive = members.iter().filter(|it| it.votes && it.is_alive).count();
@@ -202,6 +205,6 @@ fn votes(members: &[Presence]) -> (bool, Finding) {
     };
     (
         spare.is_some(),
-        finding(format!("{alive} of {voters} voting brokers are there: {means}."), next),
+        finding(format!("{alive} of {voters} voting brokers are reachable: {means}."), next),
     )
 }

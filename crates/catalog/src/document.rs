@@ -1,10 +1,8 @@
-//! The catalog as documents under keys, for people and tools.
+//! A read-only view of the catalog as JSON documents under path-like keys, for operators and tools.
+//! Documents are rendered on request and never stored; `docs/formats/catalog.md` lists the keys.
 //!
-//! The keys are those of the product's seed; `docs/formats/catalog.md` lists them. Nothing is
-//! stored in this form: a document is rendered from the catalog when somebody asks.
-//!
-//! Law: a prefix ends at a slash. `/topics/default/foo` has under it what belongs to `foo`, and
-//! nothing of `foobar`, `foo-dlq` or `foo-part-0`.
+//! A prefix matches whole path segments: `/topics/default/foo` covers the documents of `foo`, but
+//! not those of `foobar`, `foo-dlq` or `foo-part-0`.
 
 use super::{Catalog, Promise, Storage, Subject, Subscription, Topic, TopicSchema};
 use crate::limits::LIMITS;
@@ -16,21 +14,22 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 impl Catalog {
-    /// The document at `key`; `None` when there is none. A membership document is `null`, which is
-    /// not the same as none.
+    /// Returns the catalog document at `key`, or `None` if there is none. The document that lists a
+    /// topic under its namespace is JSON `null`, which is distinct from `None`.
     pub fn document(&self, key: &str) -> Option<Value> {
         let (found, value) = self.documents(key).into_iter().next()?;
         (found == key).then_some(value)
     }
 
-    /// The documents at `prefix` and below it, by key. `/` or an empty prefix asks for all.
+    /// Returns the catalog documents at or below `prefix`, sorted by key. `/` or an empty prefix
+    /// returns all documents.
     pub fn documents(&self, prefix: &str) -> Vec<(String, Value)> {
         let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
         let parts: Vec<&str> = prefix.split('/').collect();
         let mut found = Vec::new();
         match parts[..] {
             ["", "topics", namespace, topic, ..] => {
-                // Most questions are about one topic; no need to render all the others.
+                // Most requests are for one topic, so avoid rendering the others.
                 if let Ok(name) = TopicName::parse(&format!("/{namespace}/{}", unescape(topic))) {
                     self.topic_documents(&name, &mut found);
                 }
@@ -209,7 +208,8 @@ fn topic_key(name: &TopicName) -> String {
     format!("/topics/{}/{}", name.namespace(), escape(name.topic()))
 }
 
-/// A name as one part of a key: what is below `/a/b` is not the topic `/a/b/delivery`.
+/// Escapes a name for use as one key segment, so that the topic `/a/b/delivery` is not confused
+/// with the `delivery` document of topic `/a/b`.
 fn escape(name: &str) -> String {
     name.replace('%', "%25").replace('/', "%2F")
 }

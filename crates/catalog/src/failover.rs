@@ -1,29 +1,34 @@
-//! Failover: which topics of a broker that is away go on elsewhere, and who takes each.
+//! Plans failovers: which topics of an unreachable broker move, and which successor takes each.
 //!
-//! A topic stays its owner's until its heir has copied what the shared store has of it and says so
-//! ([`TakeOver`](crate::change::TakeOver)). An owner that is back before that calls the failover off, as its disk has more than
-//! the store. What this leaves to others: who is away, fencing, and copying.
+//! A topic keeps its owner until the successor has copied it from remote storage and committed
+//! [`TakeOver`](crate::change::TakeOver). If the owner returns first, the failover is cancelled,
+//! because the owner's disk is more complete than remote storage. Failure detection, fencing and
+//! copying are done by the brokers.
 //!
-//! Law: a failover that was called off or given to another heir never completes, because each has a number of its own.
+//! Invariant: a cancelled or reassigned failover never completes, because each attempt has its own
+//! number.
 
 use crate::{Broker, Catalog, Failover, Tail, Topic, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
 use std::collections::BTreeMap;
 
-/// Partitions of a topic and their dead letters, which stay together.
+/// The partitions of a topic and their dead-letter topics, which are always placed on the same
+/// broker.
 pub(crate) type Company<'a> = Vec<(&'a TopicName, &'a Topic)>;
 
-/// Whether it fails over by itself. Dead letters do as their topic does: a broker ships its whole journal, so the store has both.
+/// Returns whether a placement group fails over automatically. Dead-letter topics follow their
+/// source topic: a broker uploads its whole journal, so remote storage has both.
 pub(crate) fn fails_over(company: &Company<'_>) -> bool {
     let deciding = company.iter().find(|(name, _)| !name.is_dead_letter()).or(company.first());
-    // A broker goes on with its own audit log when it is back.
+    // An audit log never fails over: its broker continues it after returning.
     deciding.is_some_and(|(name, it)| it.persistence().needs_store() && !is_audit_topic(name))
         || company.iter().any(|(_, topic)| topic.failover.is_some())
 }
 
 impl Catalog {
-    /// Whether [`LoseBroker`](crate::change::LoseBroker) would find somebody for a topic of `broker` that has nobody.
+    /// Returns whether `broker` owns a topic that has no successor yet and that
+    /// [`LoseBroker`](crate::change::LoseBroker) could assign to another broker.
     pub fn has_orphans(&self, broker: NodeId) -> bool {
         let is_free = |topic: &Topic| topic.owner == broker && topic.is_free_to_go();
         let has_free = || self.topics().any(|(_, topic)| is_free(topic));
@@ -31,24 +36,27 @@ impl Catalog {
             && (has_free() || !self.plan_failover(broker, false, fails_over).is_empty())
     }
 
-    /// The topics of `broker` that nobody can serve without its disk, its audit log aside.
+    /// Returns the topics of `broker` that cannot fail over because only its disk has their
+    /// messages. Its audit log is excluded.
     pub fn pinned(&self, broker: NodeId) -> impl Iterator<Item = &TopicName> {
         let pinned = self.kept_by(broker).filter(|company| !fails_over(company)).flatten();
         pinned.map(|(name, _)| name).filter(|name| !is_audit_topic(name))
     }
 
-    /// What the disk of `broker` still has of a topic that failed over from there.
+    /// Returns the unreplicated suffix that `broker` may still have on disk for a topic that failed
+    /// over from it.
     pub fn tail(&self, broker: NodeId, topic: TopicId) -> Option<Tail> {
         self.broker(broker)?.tails.get(&topic).copied()
     }
 
-    /// Whether a former owner may still have acknowledged messages of a topic, however empty it looks.
+    /// Returns whether a former owner may still hold acknowledged messages of the topic, even if
+    /// the topic appears empty.
     pub fn awaits_recovery(&self, topic: TopicId) -> bool {
         let mut tails = self.brokers().filter_map(|(node, _)| self.tail(node, topic));
         tails.any(|tail| tail.unshipped_from.is_some())
     }
 
-    /// The topics of `broker` that keep messages.
+    /// Returns the placement groups of `broker`, restricted to topics that store messages.
     fn kept_by(&self, broker: NodeId) -> impl Iterator<Item = Company<'_>> {
         self.companies(broker).filter_map(|mut company| {
             company.retain(|(_, topic)| !topic.is_free_to_go());
@@ -56,7 +64,7 @@ impl Catalog {
         })
     }
 
-    /// All topics of `broker`.
+    /// Returns all topics of `broker`, grouped into placement groups.
     pub(crate) fn companies(&self, broker: NodeId) -> impl Iterator<Item = Company<'_>> {
         let mut together: BTreeMap<TopicName, Company<'_>> = BTreeMap::new();
         for (name, topic) in self.topics() {
@@ -67,7 +75,8 @@ impl Catalog {
         together.into_values()
     }
 
-    /// Heirs for the topics of `broker` that are meant and have none that is there: whoever has the fewest topics by then.
+    /// Chooses a successor for each placement group of `broker` that `is_selected` accepts and that
+    /// has no usable successor yet. Each group goes to the broker with the fewest topics so far.
     pub(crate) fn plan_failover(
         &self,
         broker: NodeId,
@@ -85,7 +94,8 @@ impl Catalog {
             if failovers().all(|failover| failover.is_some_and(is_settled)) {
                 continue;
             }
-            // A copy would take the place of a tail that is not recovered yet.
+            // Skip brokers with an unrecovered suffix of these topics: copying the topic there
+            // would overwrite it.
             let has_tail = |node| company.iter().any(|(_, it)| self.tail(node, it.id).is_some());
             let able = loads.iter_mut().filter(|(node, _)| !has_tail(**node));
             let Some((heir, load)) = able.min_by_key(|(_, load)| **load) else { continue };
@@ -97,7 +107,7 @@ impl Catalog {
         plan
     }
 
-    /// Begins what was planned; how many topics that are.
+    /// Records the planned failovers on their topics and returns the number of topics.
     pub(crate) fn fail_over(&mut self, broker: NodeId, plan: &[(TopicName, Failover)]) -> u32 {
         if let Some(known) = self.brokers.get_mut(&broker).filter(|_| !plan.is_empty()) {
             known.failovers += 1;
@@ -110,7 +120,8 @@ impl Catalog {
         u32::try_from(plan.len()).unwrap_or(u32::MAX)
     }
 
-    /// Has `broker` keep the topics that nobody has taken over yet.
+    /// Cancels the pending failovers from `broker`, so that it keeps every topic that has not been
+    /// taken over yet.
     pub(crate) fn call_off_failovers(&mut self, broker: NodeId) {
         let pending = self.topics().filter(|(_, it)| it.owner == broker && it.failover.is_some());
         for name in pending.map(|(name, _)| name.clone()).collect::<Vec<_>>() {

@@ -1,10 +1,11 @@
-//! A persistent one-to-many index, for lookups that would otherwise scan the catalog.
+//! An immutable, structurally shared one-to-many index, for lookups that would otherwise scan the
+//! catalog.
 
 use crate::Map;
 use std::borrow::Borrow;
 
-/// Groups of ordered entries. A group without entries is removed, so an index that was maintained
-/// step by step equals one that was rebuilt from a snapshot.
+/// A map from a group key to ordered entries. Empty groups are removed, so an incrementally
+/// maintained index equals one rebuilt from a snapshot.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Index<G: Ord, K: Ord, V = ()>(Map<G, Map<K, V>>);
 

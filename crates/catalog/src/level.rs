@@ -3,16 +3,17 @@
 
 use danube_core::fault::{Fault, FaultKind};
 
-/// The highest format level that this version can apply.
+/// The highest catalog format level that this version of the broker supports.
 pub const LEVEL: u32 = 16;
 
-/// The refusal of something that a later version wrote.
+/// Returns the error for a command or snapshot whose format `level` is newer than this version
+/// supports.
 pub(crate) fn too_new(what: &str, level: u32) -> Fault {
     Fault::new(
         FaultKind::Unsupported,
         format!(
-            "catalog {what} needs level {level}, this version of danube knows level {LEVEL}; \
-             start a version that knows level {level}"
+            "catalog {what} needs level {level}, but this version of danube supports format \
+             levels up to {LEVEL}; start a version that supports level {level}"
         ),
     )
 }

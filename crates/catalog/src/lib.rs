@@ -1,15 +1,16 @@
-//! The catalog: which namespaces, topics, templates and subscriptions exist, and how they are set up.
+//! The catalog is the cluster's replicated metadata: namespaces, topics, templates, subscriptions,
+//! schemas, brokers and access control. Messages and cursors are not part of it.
 //!
-//! A [`Catalog`] is a value. [`Catalog::apply`] moves it by one [`Command`], and nothing else
-//! does; every broker that applies the same commands holds the same catalog. Who orders and keeps
-//! the commands is left to the `meta` crate, who acts on them to the broker. Messages and cursors
-//! are not here.
+//! A [`Catalog`] is a deterministic state machine that changes only through [`Catalog::apply`]. The
+//! `danube-meta` crate orders and stores the commands, and brokers act on the result. This crate
+//! also has the typed [`change`]s, the resolution of effective [`settings`], and declarative
+//! [`manifest`]s.
 //!
-//! Beside it stand the typed [`change`]s that move it, the [`settings`] that follow from it, and the
-//! [`manifest`]s that declare what it should have.
+//! Modules depend only on earlier layers: format level and limits; the data model; settings and
+//! object fields; changes; then authorization checks, load balancing and manifests.
 //!
-//! Law: a command that is refused changes nothing, and applying reads neither clock nor chance:
-//! times come from the command's stamp, numbers from the catalog's own counters.
+//! Invariant: a rejected command changes nothing, and applying a command reads no clock and no
+//! randomness. Times come from the command's stamp, and IDs from the catalog's own counters.
 
 pub mod access;
 pub mod balance;
@@ -86,78 +87,84 @@ use subject_uses::SubjectUses;
 use topic::TopicRef;
 use touched::Touched;
 
-/// A persistent map: a clone shares everything until one of the two changes.
+/// An ordered map with structural sharing: clones are cheap, and a write copies only the path that
+/// it changes.
 pub type Map<K, V> = rpds::RedBlackTreeMapSync<K, V>;
 
-/// The namespace that is there without being made.
+/// The built-in namespace for user topics, which always exists.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// The namespace of the product's own topics.
+/// The reserved namespace for the broker's internal topics.
 pub const SYSTEM_NAMESPACE: &str = "system";
-/// Where brokers write down who changed what, and who was denied. Nobody else can.
+/// The audit log topic, where brokers record administrative changes and denied requests. Only
+/// brokers may publish to it.
 pub const AUDIT_TOPIC: &str = "/system/audit";
 
-/// Where the broker `node` writes that down. Each of a cluster has a log of its own, which it can always write.
+/// Returns the name of the audit log topic of broker `node`. In a cluster each broker owns a
+/// separate audit log, so that it can always write to it.
 pub fn audit_topic(node: NodeId) -> String {
     if node.is_alone() { AUDIT_TOPIC.to_owned() } else { format!("{AUDIT_TOPIC}-{node}") }
 }
 
-/// Whether a topic is the audit log of a broker, or a part of it.
+/// Returns whether `name` is a broker's audit log topic or a partition of one.
 pub fn is_audit_topic(name: &TopicName) -> bool {
     let base = name.base();
     let rest = base.as_str().strip_prefix(AUDIT_TOPIC);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
-/// Namespaces that are always there.
+/// The namespaces that always exist and cannot be deleted.
 pub const BUILT_IN_NAMESPACES: [&str; 2] = [DEFAULT_NAMESPACE, SYSTEM_NAMESPACE];
 
-/// Everything the brokers have agreed upon. A clone costs a few reference counts.
+/// The cluster metadata that all brokers agree on. Cloning it only increments a few reference
+/// counts.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Catalog {
-    /// The highest level that any applied command needed.
+    /// The highest format level that any applied command needed.
     level: u32,
     next_topic: TopicId,
     incarnation: Incarnation,
-    /// The last start that had the log open.
+    /// The last incarnation (process start) of the standalone broker that opened its log.
     log_opened: Incarnation,
-    /// How often another log was accepted.
+    /// Number of times that a replacement was accepted for a lost log.
     logs_lost: u64,
     namespaces: Map<NamespaceName, Namespace>,
-    /// Topics that were made with a number of partitions; the partitions are in `topics`.
+    /// The partition count of each topic that was created as partitioned. The partitions themselves
+    /// are in `topics`.
     partitioned: Map<TopicName, u32>,
     topics: Map<TopicName, Topic>,
-    /// Follows from `topics`.
+    /// Index from topic ID to name, derived from `topics`.
     names: Map<TopicId, TopicName>,
     templates: Map<TopicPattern, Template>,
     security: Security,
     next_schema: SchemaId,
     subjects: Map<SubjectName, Subject>,
-    /// Follows from `subjects`.
+    /// Index from schema ID to subject name, derived from `subjects`.
     schema_names: Map<SchemaId, SubjectName>,
-    /// Follows from `topics` and `subjects`.
+    /// Index of the topics and schemas that use each subject, derived from `topics` and `subjects`.
     subject_uses: SubjectUses,
-    /// Bytes of all definitions; follows from `subjects`.
+    /// Total size of all schema definitions in bytes, derived from `subjects`.
     definitions_len: u64,
-    /// How often anything changed that a broker validates by.
+    /// Number of changes so far that affect schema validation.
     schema_changes: u64,
     applied: Applied,
-    /// Where the log is stored beside the brokers' own disks.
+    /// The remote storage configuration, if there is one.
     storage: Option<Storage>,
     write_buffer: Option<WriteBuffer>,
     brokers: Map<NodeId, Broker>,
     load_manager: Arc<LoadManager>,
     wal: Wal,
     retained_limits: RetainedLimits,
-    /// How many topics each broker owns; follows from `topics`.
+    /// Number of topics that each broker owns, derived from `topics`.
     owned: Map<NodeId, u64>,
     touched: Touched,
 }
 
 impl Default for Catalog {
-    /// The catalog of a new installation: the namespaces `default` and `system`, and no topics.
+    /// Returns the catalog of a new installation: the namespaces `default` and `system`, and no
+    /// topics.
     fn default() -> Catalog {
         let mut namespaces = Map::new_sync();
         for name in BUILT_IN_NAMESPACES {
-            let name = NamespaceName::parse(name).expect("our own names are well formed");
+            let name = NamespaceName::parse(name).expect("built-in names are valid");
             namespaces.insert_mut(name, Namespace::new(WallMs(0)));
         }
         Catalog {
@@ -192,7 +199,7 @@ impl Default for Catalog {
 }
 
 impl Catalog {
-    /// The format level that a broker must know to read this.
+    /// Returns the format level that a broker must support to read this catalog.
     pub fn level(&self) -> u32 {
         self.level
     }
@@ -202,37 +209,36 @@ impl Catalog {
         self.brokers.is_empty() || level <= self.level
     }
 
-    /// The topic, or topic partition, called `name`.
+    /// Returns the topic or topic partition called `name`.
     pub fn topic(&self, name: &TopicName) -> Option<&Topic> {
         self.topics.get(name)
     }
 
-    /// The topic, or topic partition, with the number `id`.
+    /// Returns the topic or topic partition with this ID, and its name.
     pub fn topic_by_id(&self, id: TopicId) -> Option<(&TopicName, &Topic)> {
         let name = self.names.get(&id)?;
         self.topics.get_key_value(name)
     }
 
-    /// Whether there was a topic with the number `id`, and it is gone. A number that this catalog has
-    /// not given yet is that of a topic which it does not know of yet.
+    /// Returns whether a topic with this ID existed and has been deleted. Returns false for an ID
+    /// that is not assigned yet, which a lagging catalog may not have seen.
     pub fn was_deleted(&self, id: TopicId) -> bool {
         id < self.next_topic && !self.names.contains_key(&id)
     }
 
-    /// The number that the next topic gets.
+    /// Returns the ID that the next new topic will get.
     pub fn next_topic(&self) -> TopicId {
         self.next_topic
     }
 
-    /// The topics and topic partitions with the number `first` and above, in the order in which they were
-    /// made.
+    /// Returns the topics and topic partitions whose ID is `first` or higher, in creation order.
     pub fn topics_from(&self, first: TopicId) -> impl Iterator<Item = (TopicId, &TopicName)> {
         self.names.range(first..).map(|(id, name)| (*id, name))
     }
 
-    /// The topics that a broker may have to treat otherwise than when this was `before`: those made,
-    /// changed or deleted since, also those made and deleted; and those whose namespace or schemas
-    /// have changed.
+    /// Returns the topics that a broker must re-examine after moving from the catalog `before` to
+    /// this one: topics that were created, changed or deleted (including those both created and
+    /// deleted), and topics whose namespace or schemas changed.
     pub fn affected_since(&self, before: &Catalog) -> BTreeSet<TopicId> {
         let mut affected = match self.touched.since(&before.touched) {
             Some(touched) => touched.collect(),
@@ -248,15 +254,18 @@ impl Catalog {
         affected
     }
 
-    /// The topics made, changed or deleted since this was `before`, found by looking at all of them.
+    /// Returns the topics created, changed or deleted since the catalog `before`, by comparing all
+    /// topics.
     fn compared_with(&self, before: &Catalog) -> BTreeSet<TopicId> {
-        // Where a log was lost a million numbers were left out, and a broker that starts has loaded none.
+        // Accepting a lost log skips a million topic IDs. Do not enumerate them: the broker is
+        // starting and has loaded none.
         let made =
             if self.logs_lost == before.logs_lost { self.next_topic } else { before.next_topic };
         let made = (before.next_topic.0..made.0).map(TopicId);
         let known = before.names.keys().copied().chain(made);
         let deleted = known.filter(|id| !self.names.contains_key(id));
-        // Catalogs share what is the same in both.
+        // Unchanged topics are structurally shared between the two catalogs, so comparing pointers
+        // is enough.
         let is_same = |(name, topic): &(&TopicName, &Topic)| {
             before.topic(name).is_some_and(|known| std::ptr::eq(known, *topic))
         };
@@ -264,7 +273,8 @@ impl Catalog {
         deleted.chain(others).collect()
     }
 
-    /// Whether a schema is another than when this was `before`, beside which topic has which.
+    /// Returns whether any schema subject has changed since the catalog `before`. Changes to which
+    /// subject a topic uses do not count.
     fn has_other_schemas(&self, before: &Catalog) -> bool {
         self.schema_changes != before.schema_changes
             && self.subjects.iter().any(|(name, subject)| {
@@ -272,12 +282,12 @@ impl Catalog {
             })
     }
 
-    /// All topics and topic partitions, by name.
+    /// Returns all topics and topic partitions, ordered by name.
     pub fn topics(&self) -> impl Iterator<Item = (&TopicName, &Topic)> {
         self.topics.iter()
     }
 
-    /// The topics and topic partitions of `namespace`, by name.
+    /// Returns the topics and topic partitions of `namespace`, ordered by name.
     pub fn topics_in(
         &self,
         namespace: &NamespaceName,
@@ -286,18 +296,17 @@ impl Catalog {
         self.topics_with_prefix(format!("/{namespace}/"), "-")
     }
 
-    /// The namespace called `name`.
     pub fn namespace(&self, name: &NamespaceName) -> Option<&Namespace> {
         self.namespaces.get(name)
     }
 
-    /// All namespaces, by name.
+    /// Returns all namespaces, ordered by name.
     pub fn namespaces(&self) -> impl Iterator<Item = (&NamespaceName, &Namespace)> {
         self.namespaces.iter()
     }
 
-    /// What `base` consists of: a plain topic or a single partition of itself, a partitioned topic
-    /// of its partitions by number, an unknown one of nothing.
+    /// Returns the partition names of topic `base`, ordered by index. For a non-partitioned topic
+    /// or a single partition, returns that name alone; for an unknown topic, an empty list.
     pub fn partitions(&self, base: &TopicName) -> Vec<TopicName> {
         if self.topics.contains_key(base) {
             return vec![base.clone()];
@@ -313,98 +322,106 @@ impl Catalog {
         found.into_iter().map(|(_, name)| name).collect()
     }
 
-    /// With how many partitions `base` was made; `None` for a plain topic, and for one whose
-    /// partitions were made one by one by their producers.
+    /// Returns the configured partition count of topic `base`. Returns `None` for a non-partitioned
+    /// topic, and for one whose partitions were created individually by producers.
     pub fn partition_count(&self, base: &TopicName) -> Option<u32> {
         self.partitioned.get(base).copied()
     }
 
-    /// Topics that were made with a number of partitions, by name.
+    /// Returns the topics that were created with a partition count, ordered by name, each with that
+    /// count.
     pub fn partitioned(&self) -> impl Iterator<Item = (&TopicName, u32)> {
         self.partitioned.iter().map(|(name, count)| (name, *count))
     }
 
-    /// The last process start that was granted; 0 before the first.
+    /// Returns the last incarnation number granted to a starting broker process, or 0 before the
+    /// first start.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// The last process start that had the log open, as far as the catalog knows; 0 for none.
+    /// Returns the last incarnation (process start) of the standalone broker that opened its log,
+    /// or 0 if none is recorded.
     pub fn log_opened(&self) -> Incarnation {
         self.log_opened
     }
 
-    /// Where the log is stored beside the brokers' own disks, if anywhere.
+    /// Returns the remote storage configuration, if there is one.
     pub fn storage(&self) -> Option<&Storage> {
         self.storage.as_ref()
     }
 
-    /// The same without a word of where it is stored, and how to get in there: as it is stored there itself.
+    /// Returns a copy without the remote storage configuration and the write buffer's credentials.
+    /// This is the form that is uploaded to remote storage.
     #[must_use]
     pub fn without_storage(&self) -> Catalog {
         let write_buffer = self.write_buffer.as_ref().map(WriteBuffer::shown);
         Catalog { storage: None, write_buffer, ..self.clone() }
     }
 
-    /// Where what was published is until the shared store has it, if anywhere.
+    /// Returns the configuration of the write buffer, which holds published messages until they
+    /// reach remote storage.
     pub fn write_buffer(&self) -> Option<&WriteBuffer> {
         self.write_buffer.as_ref()
     }
 
-    /// What was set for the load manager.
+    /// Returns the configured load balancing settings.
     pub fn load_manager(&self) -> &LoadManager {
         &self.load_manager
     }
 
-    /// The same with other settings of the load manager.
+    /// Returns a copy of the catalog with different load balancing settings.
     #[must_use]
     pub fn with_load_manager(&self, set: LoadManager) -> Catalog {
         Catalog { load_manager: set.into(), ..self.clone() }
     }
 
-    /// What was set for the log on each broker's own disk.
+    /// Returns the cluster-wide settings for each broker's local log.
     pub fn wal(&self) -> Wal {
         self.wal
     }
 
-    /// The subject called `name`, unless it has no version.
+    /// Returns the schema subject called `name`, if it has at least one version.
     pub fn subject(&self, name: &str) -> Option<&Subject> {
         self.subject_record(name).filter(|subject| !subject.versions.is_empty())
     }
 
-    /// The subject called `name`, also when all its versions were deleted: its history is kept.
+    /// Returns the schema subject called `name` even if all its versions were deleted, in which
+    /// case only its history remains.
     pub fn subject_record(&self, name: &str) -> Option<&Subject> {
         self.subjects.get(name)
     }
 
-    /// The subject with the number `id`, unless it has no version.
+    /// Returns the schema subject with this ID, if it has at least one version.
     pub fn subject_by_id(&self, id: SchemaId) -> Option<(&SubjectName, &Subject)> {
         let name = self.schema_names.get(&id)?;
         self.subjects.get_key_value(name).filter(|(_, subject)| !subject.versions.is_empty())
     }
 
-    /// All subjects that have a version, by name.
+    /// Returns all schema subjects that have at least one version, ordered by name.
     pub fn subjects(&self) -> impl Iterator<Item = (&SubjectName, &Subject)> {
         self.subjects.iter().filter(|(_, subject)| !subject.versions.is_empty())
     }
 
-    /// Grows with every change that a broker validates by: a version, a topic's subject or policy.
+    /// Returns a counter that increases with every change that affects schema validation: a schema
+    /// version, or a topic's subject or validation policy.
     pub fn schema_changes(&self) -> u64 {
         self.schema_changes
     }
 
-    /// The topics and topic partitions whose messages belong to `subject`, by name.
+    /// Returns the topics and topic partitions that use the schema `subject`, ordered by name.
     pub fn topics_of_subject(&self, subject: &str) -> impl Iterator<Item = &TopicName> {
         self.subject_uses.topics(subject)
     }
 
-    /// Topics whose name begins with `prefix`, seeking to `prefix` + `seek`.
+    /// Returns the topics whose name begins with `prefix`. The scan starts at `prefix` + `seek`,
+    /// which must form a valid topic name.
     fn topics_with_prefix(
         &self,
         prefix: String,
         seek: &str,
     ) -> impl Iterator<Item = (&TopicName, &Topic)> {
-        // No topic can have a prefix that is too long for a name.
+        // A prefix that is too long to be a name matches no topic.
         let start = TopicName::parse(&format!("{prefix}{seek}")).ok();
         start
             .map(|start| self.topics.range((Bound::Included(start), Bound::Unbounded)))
@@ -414,7 +431,7 @@ impl Catalog {
     }
 }
 
-/// What the changes are made of.
+/// Low-level mutations that catalog changes use.
 impl Catalog {
     pub(crate) fn insert_namespace(&mut self, name: NamespaceName, namespace: Namespace) {
         self.namespaces.insert_mut(name.clone(), namespace);
@@ -433,7 +450,8 @@ impl Catalog {
         self.partitioned.insert_mut(base, count);
     }
 
-    /// Adds a topic that `proposer` makes, under the next free number.
+    /// Adds a topic with the next free ID and chooses its owner. `proposer` is the broker that
+    /// proposed the change.
     pub(crate) fn insert_topic(
         &mut self,
         name: &TopicName,
@@ -444,7 +462,7 @@ impl Catalog {
         self.insert_topic_of(name, owner, make)
     }
 
-    /// Adds a topic of `owner` under the next free number.
+    /// Adds a topic with the next free ID and the given owner.
     pub(crate) fn insert_topic_of(
         &mut self,
         name: &TopicName,
@@ -455,7 +473,7 @@ impl Catalog {
         self.next_topic = TopicId(id.0.checked_add(1).ok_or_else(|| {
             Fault::new(
                 FaultKind::Exhausted,
-                format!("topic `{name}` cannot be created: all topic numbers have been used"),
+                format!("topic `{name}` cannot be created: all topic IDs have been used"),
             )
         })?);
         self.count_owned(owner, 1);
@@ -463,7 +481,8 @@ impl Catalog {
         if let Some(storage) = &self.storage
             && let Some(settings) = &mut topic.settings
         {
-            // A topic of which nothing is known but that it is reliable promises what it always did.
+            // Only topics with an intent default to remote storage. Other reliable topics keep
+            // local persistence.
             settings.ship(storage.level());
         }
         self.subject_uses.set_topic(name, None, topic.schema_subject.as_deref());
@@ -473,7 +492,7 @@ impl Catalog {
         Ok(TopicRef { name: name.clone(), id })
     }
 
-    /// Removes a topic, and the base record of that name; `None` when there was no such topic.
+    /// Removes a topic and its index entries. Returns `None` if the topic does not exist.
     pub(crate) fn remove_topic(&mut self, name: &TopicName) -> Option<TopicRef> {
         let Topic { id, owner, ref schema_subject, .. } = *self.topics.get(name)?;
         self.subject_uses.set_topic(name, schema_subject.as_deref(), None);
@@ -494,12 +513,12 @@ impl Catalog {
         Some(topic)
     }
 
-    /// Adds a subject under the next free number.
+    /// Adds a schema subject with the next free ID.
     pub(crate) fn insert_subject(&mut self, name: &SubjectName) -> Result<(), Fault> {
         if self.subjects.size() >= SUBJECTS_MAX && !self.forget_oldest_subject() {
             return Err(Fault::exhausted(format!(
-                "schema subject `{name}` cannot be added: there are {SUBJECTS_MAX}; delete one that \
-                 nobody uses"
+                "schema subject `{name}` cannot be added: the limit of {SUBJECTS_MAX} \
+                 subjects is reached; delete an unused subject"
             )));
         }
         let id = self.next_schema;
@@ -511,7 +530,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Forgets the subject that has had no version for the longest time; whether there was one.
+    /// Removes the schema subject that has been without versions for longest. Returns false if
+    /// every subject has a version.
     fn forget_oldest_subject(&mut self) -> bool {
         let empty = self.subjects.iter().filter(|(_, subject)| subject.versions.is_empty());
         let oldest = empty.min_by_key(|(_, subject)| subject.history.last().map(|line| line.at));
@@ -526,13 +546,14 @@ impl Catalog {
         self.subjects.get_mut(name)
     }
 
-    /// Counts a definition that is added; refuses one that is too much.
+    /// Adds `len` bytes to the total size of schema definitions, or fails if that would exceed
+    /// [`DEFINITIONS_LEN_MAX`].
     pub(crate) fn add_definition(&mut self, len: usize) -> Result<(), Fault> {
         let total = self.definitions_len.saturating_add(len as u64);
         if total > DEFINITIONS_LEN_MAX {
             return Err(Fault::exhausted(format!(
-                "the registry has {} bytes of definitions and may have {DEFINITIONS_LEN_MAX}; \
-                 delete versions that nobody uses",
+                "the schema registry is full: it holds {} bytes of definitions and the limit \
+                 is {DEFINITIONS_LEN_MAX}; delete unused schema versions",
                 self.definitions_len
             )));
         }
@@ -550,7 +571,7 @@ impl Catalog {
 
     pub(crate) fn start_incarnation(&mut self) -> Result<Incarnation, Fault> {
         let next = self.incarnation.0.checked_add(1).ok_or_else(|| {
-            Fault::new(FaultKind::Exhausted, "all process start numbers have been used")
+            Fault::new(FaultKind::Exhausted, "all broker incarnation numbers have been used")
         })?;
         self.incarnation = Incarnation(next);
         Ok(self.incarnation)

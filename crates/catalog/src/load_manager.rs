@@ -1,59 +1,61 @@
-//! What was set for the load manager, with the strategies, profiles and defaults of the official product.
-//!
-//! Law: what nobody has set follows the profile, also when that changes.
+//! Load balancing settings, with the strategies, profiles and defaults of the upstream Danube
+//! project. An unset value follows the current profile, even if the profile changes later.
 
 use crate::broker::check_text;
 use danube_core::fault::Fault;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// What a broker's load can be.
+/// The names of the strategies for computing a broker's load score.
 pub const STRATEGIES: [&str; 3] = ["fair", "balanced", "weighted_load"];
-/// How readily topics can be moved.
+/// The names of the rebalancing profiles, from least to most eager to move topics.
 pub const PROFILES: [&str; 3] = ["conservative", "balanced", "aggressive"];
-/// Entries of the list of topics that stay.
+/// Maximum number of entries in the list of topics excluded from rebalancing.
 const BLACKLIST_LEN_MAX: usize = 1_000;
-/// The longest that anything may be waited for: a year.
+/// Maximum length of the load report and check intervals: one year.
 const SECONDS_MAX: u64 = 365 * 86_400;
 
-/// What was set.
+/// The load balancing settings as configured by the operator. `None` selects the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LoadManager {
-    /// One of [`STRATEGIES`].
+    /// How broker load is scored: one of [`STRATEGIES`].
     pub assignment_strategy: Option<String>,
-    /// How often the leader asks for loads.
+    /// How often the leader collects load reports from the brokers.
     pub load_report_interval_seconds: Option<u64>,
-    /// Whether topics move by themselves.
+    /// Whether topics are rebalanced automatically.
     pub rebalance: Option<bool>,
-    /// One of [`PROFILES`].
+    /// How eagerly topics are rebalanced: one of [`PROFILES`].
     pub profile: Option<String>,
-    /// How often it is decided whether they do.
+    /// How often the leader checks whether to rebalance.
     pub check_interval_seconds: Option<u64>,
-    /// Topics that may move within an hour, each with its partitions and dead letters.
+    /// Maximum number of moves per hour. A topic with its partitions and dead-letter topics counts
+    /// as one move.
     pub max_moves_per_hour: Option<u32>,
-    /// Pause after a move.
+    /// Minimum time between a move and the next rebalancing.
     pub cooldown_seconds: Option<u64>,
-    /// With fewer brokers nothing moves.
+    /// Minimum number of brokers for automatic rebalancing to run.
     pub min_brokers: Option<u32>,
-    /// Younger topics stay.
+    /// Minimum age of a topic before it may be moved automatically.
     pub min_topic_age_seconds: Option<u64>,
-    /// How long a topic stays where it was moved to.
+    /// Minimum time before a moved topic may be moved again.
     pub topic_move_cooldown_seconds: Option<u64>,
-    /// Topics that stay: names, or `/namespace/*`.
+    /// Topics that rebalancing never moves, given by name or as `/namespace/*`.
     pub blacklist_topics: Vec<String>,
 }
 
-/// What holds, by the names of [`LoadManager`].
+/// The effective load balancing settings: those of [`LoadManager`], with defaults filled in from
+/// the profile.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Rules<'a> {
-    /// What a load is.
+    /// How broker load is scored: one of [`STRATEGIES`].
     pub assignment_strategy: &'a str,
-    /// How often the leader asks for loads.
+    /// How often the leader collects load reports from the brokers.
     pub load_report_interval_seconds: u64,
     pub(crate) rebalance: bool,
     profile: &'a str,
-    /// Of the loads' standard deviation by their mean.
+    /// Rebalancing starts when the standard deviation of the load scores, divided by their mean,
+    /// exceeds this value.
     pub(crate) imbalance_threshold: f64,
     pub(crate) check_interval_seconds: u64,
     pub(crate) max_moves_per_hour: u32,
@@ -65,7 +67,7 @@ pub struct Rules<'a> {
 }
 
 impl LoadManager {
-    /// What holds with this.
+    /// Returns the effective settings, with unset values taken from the profile.
     pub fn rules(&self) -> Rules<'_> {
         let profile = self.profile.as_deref().unwrap_or("balanced");
         let (imbalance_threshold, check, moves, cooldown) = match profile {
@@ -89,12 +91,11 @@ impl LoadManager {
         }
     }
 
-    /// Whether nothing was set.
     pub(crate) fn is_default(&self) -> bool {
         *self == LoadManager::default()
     }
 
-    /// Whether it can be so.
+    /// Validates the strategy, the profile, the intervals and the blacklist.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         let rules = self.rules();
         for (what, given, known) in [
@@ -104,20 +105,22 @@ impl LoadManager {
             if !known.contains(&given) {
                 let (given, known) = (given.escape_debug(), known.join(", "));
                 return Err(Fault::invalid(format!(
-                    "`{given}` is no {what} of the load manager; there are {known}"
+                    "unknown load manager {what} `{given}`; expected one of {known}"
                 )));
             }
         }
         for seconds in [rules.load_report_interval_seconds, rules.check_interval_seconds] {
             if !(1..=SECONDS_MAX).contains(&seconds) {
                 return Err(Fault::invalid(format!(
-                    "an interval of the load manager cannot be {seconds} s; it is 1 s to a year"
+                    "load manager interval of {seconds} s is out of range; it must be \
+                     between 1 s and one year"
                 )));
             }
         }
         if self.blacklist_topics.len() > BLACKLIST_LEN_MAX {
             return Err(Fault::invalid(format!(
-                "the blacklist may have {BLACKLIST_LEN_MAX} entries; name namespaces, as /namespace/*"
+                "the load manager's blacklist may have at most {BLACKLIST_LEN_MAX} entries; \
+                 use /namespace/* to exclude a whole namespace"
             )));
         }
         self.blacklist_topics.iter().try_for_each(|entry| {
@@ -127,7 +130,7 @@ impl LoadManager {
         })
     }
 
-    /// Whether the load manager leaves a topic where it is.
+    /// Returns whether the blacklist excludes the topic from rebalancing.
     pub(crate) fn excludes(&self, name: &TopicName) -> bool {
         self.blacklist_topics.iter().any(|entry| match entry.strip_suffix('*') {
             Some(prefix) => name.as_str().starts_with(prefix),

@@ -1,6 +1,5 @@
-//! A namespace and the limits of its topics.
-//!
-//! Which limit holds for a topic is decided in [`crate::settings`], who enforces it is the broker.
+//! The catalog's record of a namespace, with the limits that it sets for its topics.
+//! [`crate::settings`] resolves the effective limits, and the broker enforces them.
 
 use crate::Catalog;
 use crate::limits::{LIMITS, Limit, Limits, ScopedLimit, ScopedLimits};
@@ -8,21 +7,22 @@ use danube_core::ids::WallMs;
 use danube_core::name::NamespaceName;
 use serde::{Deserialize, Serialize};
 
-/// Where topics live.
+/// A named group of topics with shared limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Namespace {
-    /// When it was made; 0 for the namespaces that were always there.
+    /// When the namespace was created; 0 for the built-in namespaces.
     pub created_at: WallMs,
-    /// The limits that it sets for its topics.
+    /// The limits that the namespace sets for its topics.
     pub policies: Limits,
-    /// Which of them its own administrators have set. Level 16.
+    /// The per-scope values of the limits that the namespace's own administrators have set. Needs
+    /// format level 16.
     #[serde(default, skip_serializing_if = "ScopedLimits::is_empty")]
     pub limits_by_scope: ScopedLimits,
 }
 
 impl Namespace {
-    /// A namespace that sets no limits.
+    /// Creates a namespace that sets no limits.
     pub fn new(created_at: WallMs) -> Namespace {
         Namespace {
             created_at,
@@ -50,7 +50,8 @@ impl Catalog {
     }
 }
 
-/// What every snapshot of a level below 4 has in place of limits: then nobody could set any.
+/// Returns the fixed namespace limits that snapshots below format level 4 contain. Limits were not
+/// configurable before that level.
 pub(super) fn limits_before_level_4() -> Limits {
     let mut limits: Limits = LIMITS.map(|limit| (limit, 0)).into_iter().collect();
     limits.set(Limit::MaxMessageSize, Some(10 << 20));

@@ -1,7 +1,8 @@
-//! An object of the catalog as fields, in the names that manifests use.
+//! Renders a catalog object as named fields, using the names that manifests use, and hashes them
+//! into a revision.
 //!
-//! Law: what a manifest can declare of an object is a field here, so that what was declared and
-//! what is there can be compared field by field.
+//! Invariant: every property that a manifest can declare is a field here, so that declared and live
+//! state can be compared field by field.
 
 use crate::{
     Catalog, Fields, LoadManager, ObjectKey, SchemaConfig, Storage, Template, Topic,
@@ -13,7 +14,7 @@ use danube_core::secret::REDACTED;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The fields of an object; `None` when it does not exist.
+/// Returns the current fields of a catalog object, or `None` if the object does not exist.
 pub fn fields(catalog: &Catalog, key: &ObjectKey) -> Option<Fields> {
     match key {
         ObjectKey::Namespace(name) => {
@@ -52,15 +53,17 @@ pub fn fields(catalog: &Catalog, key: &ObjectKey) -> Option<Fields> {
     }
 }
 
-/// All that holds for the load manager, which is always there.
+/// Returns the effective load balancing settings as manifest fields.
 pub(crate) fn load_manager(set: &LoadManager) -> Fields {
     json!(set.rules()).as_object().cloned().into_iter().flatten().collect()
 }
 
-/// Returns the fields of a store, with a fingerprint in place of each secret option.
+/// Returns the remote storage configuration as manifest fields, with a fingerprint in place of each
+/// secret option.
 ///
-/// Invariant: these values are stored, and [`revision`] of them decides how a stored change
-/// replays. The credentials of an endpoint URL are therefore redacted where fields are shown.
+/// Invariant: these values are stored, and their [`revision`] decides how a stored change replays,
+/// so they must not change. Credentials in an endpoint URL are therefore redacted only when the
+/// fields are displayed.
 pub(crate) fn storage(storage: &Storage) -> Fields {
     let options = storage.options.iter().map(|(name, value)| {
         let text = match Storage::is_secret_option(name) && value != REDACTED {
@@ -77,7 +80,7 @@ pub(crate) fn storage(storage: &Storage) -> Fields {
     own.into_iter().chain(options).collect()
 }
 
-/// Whether there is a write buffer, and which.
+/// Returns the write buffer configuration as manifest fields, including whether it is enabled.
 pub(crate) fn write_buffer(buffer: Option<&WriteBuffer>) -> Fields {
     let shown = buffer.map(WriteBuffer::shown);
     let mut fields: Fields = json!(shown).as_object().cloned().into_iter().flatten().collect();
@@ -88,24 +91,26 @@ pub(crate) fn write_buffer(buffer: Option<&WriteBuffer>) -> Fields {
     fields
 }
 
-/// What tells one secret from another, and no more.
+/// Returns a short fingerprint of a secret, so that a change can be detected without showing the
+/// value.
 fn redacted(secret: &str) -> String {
     format!("<redacted {:08x}>", fnv1a_64(FNV_OFFSET_BASIS, secret.as_bytes()) >> 32)
 }
 
-/// A number that changes with the fields of an object; `None` when it does not exist.
+/// Returns a hash of the object's fields, used to detect concurrent changes, or `None` if the
+/// object does not exist.
 pub fn revision(catalog: &Catalog, key: &ObjectKey) -> Option<u64> {
     let fields = fields(catalog, key)?;
     let text = serde_json::to_vec(&fields).expect("plain data with text keys is JSON");
     Some(fnv1a_64(FNV_OFFSET_BASIS, &text))
 }
 
-/// The name of a limit's field.
+/// Returns the manifest field name of a limit.
 pub(crate) fn policy(limit: &str) -> String {
     format!("policies.{limit}")
 }
 
-/// How many partitions a topic has; 0 for a plain one.
+/// Returns a topic's partition count: 0 if it is not partitioned, `None` if it does not exist.
 pub(crate) fn partitions(catalog: &Catalog, name: &TopicName) -> Option<u32> {
     if let Some(count) = catalog.partition_count(name) {
         return Some(count);
@@ -118,12 +123,13 @@ pub(crate) fn partitions(catalog: &Catalog, name: &TopicName) -> Option<u32> {
     }
 }
 
-/// The topic, or the first partition of it.
+/// Returns the topic, or its first partition if it is partitioned.
 pub(crate) fn first<'a>(catalog: &'a Catalog, name: &TopicName) -> Option<&'a Topic> {
     catalog.topic(catalog.partitions(name).first()?)
 }
 
-/// The topics that dead letters go to by themselves, so that nobody need declare them.
+/// Returns the dead-letter topics that existing topics imply, which manifests therefore need not
+/// declare.
 pub(crate) fn dead_letter_topics(catalog: &Catalog) -> BTreeSet<TopicName> {
     let topics = catalog.topics();
     topics.filter_map(|(name, topic)| topic.dead_letter_topic(&name.base())).collect()
@@ -158,7 +164,7 @@ fn template(template: &Template) -> Fields {
     fields
 }
 
-/// What is set beside an intent.
+/// Returns a topic's overrides as manifest fields.
 fn own(own: &TopicOverrides) -> Fields {
     let mut fields = Fields::new();
     let mut put = |field: &str, value: Value| drop(fields.insert(field.to_owned(), value));
@@ -205,7 +211,7 @@ fn of_subscription(
     name: &TopicName,
     subscription: &SubscriptionName,
 ) -> Option<Fields> {
-    // On all partitions, or it is not there.
+    // The subscription counts as existing only if every partition has it.
     let partitions = catalog.partitions(name);
     let mut found = None;
     for partition in &partitions {
@@ -223,7 +229,7 @@ fn of_subscription(
     Some(fields)
 }
 
-/// A failure policy as fields.
+/// Returns a failure policy as manifest fields.
 pub(crate) fn policy_fields(policy: &danube_core::policy::FailurePolicy) -> Fields {
     let document = serde_json::to_value(policy).expect("plain data");
     let document = document.as_object().cloned().unwrap_or_default();

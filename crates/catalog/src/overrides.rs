@@ -1,6 +1,5 @@
-//! What somebody set for one topic, beside its intent.
-//!
-//! Law: what is not set here is left to the intent, the namespace and the broker, in that order.
+//! Settings made explicitly for one topic. Anything that is not set here comes from the topic's
+//! intent, then its namespace, then the broker's defaults.
 
 use crate::limits::{Authority, LIMITS, Limit, Limits, ScopedLimit, ScopedLimits};
 use crate::schedule::{SCHEDULES_MAX, Schedule};
@@ -12,57 +11,61 @@ use danube_core::task::{QUEUE_SETTINGS, QueuePolicy};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Labels of one topic.
+/// Maximum number of labels on one topic.
 pub const LABELS_MAX: usize = 64;
-/// Longest label, key or value, in bytes.
+/// Maximum length of a label's key or value, in bytes.
 pub const TOPIC_LABEL_LEN_MAX: usize = 255;
 
-/// The document at `/topics/{ns}/{topic}/policy`.
+/// The settings that override a topic's defaults. Shown as the catalog document
+/// `/topics/{ns}/{topic}/policy`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicOverrides {
-    /// What an acknowledged publish survives.
+    /// How far a write must be flushed locally before the publish is acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_sync_mode: Option<WalSyncMode>,
-    /// Whether that is this broker's disk, or a shared store as well. Level 9.
+    /// Whether a publish is stored only on the broker's disk or also in remote storage. Needs
+    /// format level 9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub persistence: Option<Persistence>,
-    /// Age from which on messages may go, in milliseconds; 0 is for ever.
+    /// Age after which messages may be deleted, in milliseconds; 0 keeps them forever.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_time_ms: Option<u64>,
-    /// Size above which the oldest messages may go, in bytes; 0 is no limit.
+    /// Topic size above which the oldest messages may be deleted, in bytes; 0 is unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_bytes: Option<u64>,
-    /// Where its dead letters go, instead of where the intent sends them.
+    /// The dead-letter topic to use instead of the intent's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<TopicName>,
-    /// Its limits.
     #[serde(default, skip_serializing_if = "Limits::is_empty")]
     pub limits: Limits,
-    /// Which of them administrators of its namespace or of itself have set. Level 16.
+    /// The per-scope values of the limits that namespace or topic administrators have set. Needs
+    /// format level 16.
     #[serde(default, skip_serializing_if = "ScopedLimits::is_empty")]
     pub limits_by_scope: ScopedLimits,
-    /// For people and programs; the broker does not read them.
+    /// User-defined key-value labels, which the broker does not interpret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// How its tasks are handed out: some of [`QUEUE_SETTINGS`], as they were written. Level 13.
+    /// Task queue settings, keyed by the names in [`QUEUE_SETTINGS`], as unparsed text. Needs
+    /// format level 13.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub queue: BTreeMap<String, String>,
-    /// What the broker publishes to it, by name. Level 13.
+    /// Recurring messages that the broker publishes to the topic, by schedule name. Needs format
+    /// level 13.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schedules: BTreeMap<String, Schedule>,
-    /// Who set each schedule, where the broker authenticated the request. Level 16.
+    /// The creator of each schedule that was set by an authenticated request. Needs format level
+    /// 16.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schedule_creators: BTreeMap<String, Creator>,
 }
 
 impl TopicOverrides {
-    /// Whether nothing is set.
     pub fn is_empty(&self) -> bool {
         *self == TopicOverrides::default()
     }
 
-    /// Whether something is set that makes sense only where messages are stored.
+    /// Returns whether any override applies only to topics that store messages.
     pub(crate) fn needs_log(&self) -> bool {
         self.wal_sync_mode.is_some()
             || self.persistence.is_some()
@@ -71,7 +74,7 @@ impl TopicOverrides {
             || self.has_tasks()
     }
 
-    /// Whether something is set for tasks.
+    /// Returns whether any task queue setting or schedule is set.
     pub(crate) fn has_tasks(&self) -> bool {
         !self.queue.is_empty() || !self.schedules.is_empty()
     }
@@ -88,7 +91,8 @@ impl TopicOverrides {
         self.limits_by_scope.update(&mut self.limits, limit, change);
     }
 
-    /// Takes over everything that `set` sets, with its limits as set by `authority`.
+    /// Copies every value that is set in `set` into these overrides, recording its limits as set
+    /// with the scope `authority`.
     pub fn merge(&mut self, set: &TopicOverrides, authority: Authority) {
         self.wal_sync_mode = set.wal_sync_mode.or(self.wal_sync_mode);
         self.persistence = set.persistence.or(self.persistence);
@@ -107,12 +111,13 @@ impl TopicOverrides {
         self.schedule_creators.extend(set.schedule_creators.clone());
     }
 
-    /// Leaves a setting to the layers below: `wal_sync_mode`, `persistence`, `retention_time_ms`,
-    /// `retention_bytes`, `dead_letter_topic`, a limit, `labels.<key>`, `queue.<setting>` or `schedules.<name>`.
-    /// Of a limit, what an authority wider than `authority` has set remains.
+    /// Removes one override, so that the setting is inherited again. `name` is `wal_sync_mode`,
+    /// `persistence`, `retention_time_ms`, `retention_bytes`, `dead_letter_topic`, a limit,
+    /// `labels.<key>`, `queue.<setting>` or `schedules.<name>`. A limit keeps any value that was
+    /// set with a wider scope than `authority`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), listing the names.
+    /// [`Invalid`](crate::FaultKind::Invalid), listing the valid names.
     pub fn clear(&mut self, name: &str, authority: Authority) -> Result<(), Fault> {
         match name.split_once('.') {
             Some(("labels", label)) => drop(self.labels.remove(label)),
@@ -139,7 +144,7 @@ impl TopicOverrides {
                 Ok(limit) => self.update_limit(limit, |scoped| scoped.above(authority)),
                 Err(_) => {
                     return Err(Fault::invalid(format!(
-                        "unknown setting `{}`; known are wal_sync_mode, persistence, \
+                        "unknown setting `{}`; expected one of wal_sync_mode, persistence, \
                          retention_time_ms, retention_bytes, dead_letter_topic, labels.<key>, \
                          queue.<setting>, schedules.<name>, {}",
                         name.escape_debug(),
@@ -151,7 +156,7 @@ impl TopicOverrides {
         Ok(())
     }
 
-    /// Checks that they can work.
+    /// Validates the limits, task queue settings, schedules and labels.
     ///
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid), naming the setting.
@@ -160,13 +165,13 @@ impl TopicOverrides {
         QueuePolicy::parse(&self.queue)?;
         if self.schedules.len() > SCHEDULES_MAX {
             return Err(Fault::invalid(format!(
-                "a topic can have {SCHEDULES_MAX} schedules; remove one"
+                "a topic can have at most {SCHEDULES_MAX} schedules; remove one"
             )));
         }
         self.schedules.iter().try_for_each(|(name, schedule)| schedule.check(name))?;
         if self.labels.len() > LABELS_MAX {
             return Err(Fault::invalid(format!(
-                "{} labels; a topic can have {LABELS_MAX}",
+                "too many labels: {} given, but a topic can have at most {LABELS_MAX}",
                 self.labels.len()
             )));
         }

@@ -1,5 +1,6 @@
-//! Keeps limits that were set with a wider [`Authority`] from being shed by a narrower one: by deleting
-//! and recreating a topic or namespace, by branching, or by creating a topic that bypasses its template.
+//! Prevents an administrator from escaping a limit that was set with a wider [`Authority`] by
+//! deleting and recreating a topic or namespace, by branching a topic, or by creating a topic that
+//! bypasses its template.
 
 use crate::limits::{Authority, LIMITS, Limit, ScopedLimit};
 use crate::{Catalog, Map, ObjectKey};
@@ -7,19 +8,22 @@ use danube_core::ids::TopicId;
 use danube_core::name::{NamespaceName, TopicName};
 use std::collections::BTreeMap;
 
-/// The limits of deleted topics and namespaces, until one of the same name is created.
+/// The limits of deleted topics and namespaces, kept until an object of the same name is created
+/// again.
 pub(crate) type RetainedLimits = Map<ObjectKey, BTreeMap<Limit, ScopedLimit>>;
 
 impl Catalog {
-    /// Retains the limits of a namespace that `authority` is about to delete and may not lift.
+    /// Saves the limits that were set with a wider scope than `authority` before the namespace is
+    /// deleted, so that recreating it restores them.
     pub(crate) fn retain_namespace_limits(&mut self, name: &NamespaceName, authority: Authority) {
         let limits =
             LIMITS.map(|limit| (limit, self.namespace_limit(name, limit).above(authority)));
         self.retain_limits(ObjectKey::Namespace(name.clone()), limits);
     }
 
-    /// Retains the limits of a topic that `authority` is about to delete and may not lift. Those
-    /// of its template are left out, because the next topic of that name gets them anyway.
+    /// Saves the limits that were set with a wider scope than `authority` before the topic is
+    /// deleted, so that recreating it restores them. Limits from its template are skipped, because
+    /// a recreated topic gets them anyway.
     pub(crate) fn retain_topic_limits(&mut self, name: &TopicName, authority: Authority) {
         let Some(topic) = self.topic(name).filter(|_| !authority.is_cluster()) else { return };
         let template = self.template_for(name).map(|(_, template)| &template.overrides);
@@ -39,7 +43,7 @@ impl Catalog {
         }
     }
 
-    /// Gives a new namespace the limits that were retained for its name.
+    /// Restores the limits saved from a deleted namespace on a new namespace of the same name.
     pub(crate) fn restore_namespace_limits(&mut self, name: &NamespaceName) {
         let object = ObjectKey::Namespace(name.clone());
         let Some(retained) = self.retained_limits.get(&object).cloned() else { return };
@@ -50,7 +54,8 @@ impl Catalog {
         }
     }
 
-    /// Puts the topics that a change has created, numbered from `first`, under their ceilings.
+    /// Applies template limits, and limits saved from deleted topics of the same name, to the
+    /// topics that a change has just created (IDs from `first`).
     pub(crate) fn limit_new_topics(&mut self, first: TopicId, authority: Authority) {
         if authority.is_cluster() && self.retained_limits.is_empty() {
             return;
@@ -65,7 +70,8 @@ impl Catalog {
                 for limit in LIMITS {
                     let cluster = template.as_ref().and_then(|limits| limits.get(limit));
                     let inherited = ScopedLimit { cluster, ..ScopedLimit::default() };
-                    // What a branch copies from its source counts as set by its creator.
+                    // Limits that a branch copies from its source count as set by the branch's
+                    // creator.
                     overrides
                         .update_limit(limit, |copied| inherited.with(authority, copied.value()));
                 }

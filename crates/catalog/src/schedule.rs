@@ -1,8 +1,8 @@
-//! A message that the broker publishes again and again, and when.
+//! Schedules: recurring messages that the broker publishes by cron expression or fixed interval.
+//! This module validates them and computes firing times; the broker publishes and tracks progress.
 //!
-//! What this leaves to others: publishing it, and remembering how far that has come.
-//!
-//! Law: nominal times follow from the schedule alone, so every broker names a firing the same.
+//! Invariant: firing times depend only on the schedule, so every broker identifies a firing by the
+//! same timestamp.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
@@ -15,36 +15,37 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Schedules of one topic.
+/// Maximum number of schedules on one topic.
 pub(crate) const SCHEDULES_MAX: usize = 256;
-/// Bytes of all that one of them says.
+/// Maximum combined size of a schedule's payload, key, attributes and cron expression, in bytes.
 const SCHEDULE_LEN_MAX: usize = 16 << 10;
 const NAME_LEN_MAX: usize = 128;
-/// Across a daylight saving change, lists and ranges are times of day like single values. Only `*`
-/// and `/` make an interval.
+/// How cron expressions fire across a daylight saving change: lists and ranges count as fixed times
+/// of day, like single values. Only `*` and `/` count as intervals.
 const FIRING_RULE: FixedTimeRule = FixedTimeRule::NoWildcard;
-/// Validation is replayed from stored catalog logs, so its rule must never change.
+/// The daylight saving rule used to validate cron expressions. It must never change, because
+/// validation runs again when stored catalog logs are replayed.
 const VALIDATION_RULE: FixedTimeRule = FixedTimeRule::SingleValue;
 
-/// When, and what.
+/// A message that the broker publishes to a topic repeatedly, and its timing.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Schedule {
-    /// Five fields, or six with seconds first.
+    /// A cron expression: five fields, or six with seconds first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cron: Option<String>,
-    /// Instead: at every multiple of this duration since 1970.
+    /// A fixed interval, as an alternative to `cron`. The schedule fires at every multiple of it
+    /// since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub every: Option<String>,
-    /// That of `cron`; UTC unless it is said.
+    /// The time zone of the cron expression; UTC by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timezone: Option<String>,
-    /// The payload.
+    /// The payload of the published message.
     pub message: String,
-    /// The routing key.
+    /// The routing key of the published message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The attributes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
 }
@@ -55,34 +56,35 @@ enum Timing {
 }
 
 impl Schedule {
-    /// Checks that it can fire under this name.
+    /// Validates the schedule and its name, and checks that it fires at least once.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with what to write.
+    /// [`Invalid`](crate::FaultKind::Invalid), describing the expected form.
     pub fn check(&self, name: &str) -> Result<(), Fault> {
         let refuse =
             |why: String| Fault::invalid(format!("schedule `{}`: {why}", name.escape_debug()));
         let is_word = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
         if !is_word || !(1..=NAME_LEN_MAX).contains(&name.len()) {
             return Err(refuse(format!(
-                "a name has 1 to {NAME_LEN_MAX} letters, digits, `-` and `_`"
+                "the name must consist of 1 to {NAME_LEN_MAX} letters, digits, `-` and `_`"
             )));
         }
         let texts =
             self.attributes.iter().flat_map(<[_; 2]>::from).chain(&self.key).chain(&self.cron);
         if texts.map(String::len).sum::<usize>() + self.message.len() > SCHEDULE_LEN_MAX {
             return Err(refuse(format!(
-                "it has more than {SCHEDULE_LEN_MAX} bytes; let its message say where the rest is"
+                "the schedule is larger than {SCHEDULE_LEN_MAX} bytes; store the data \
+                 elsewhere and put a reference in the message"
             )));
         }
         for (name, value) in &self.attributes {
             Task::default().read(name, value).map_err(|fault| refuse(fault.message))?;
         }
         let first = self.timing(VALIDATION_RULE).map_err(refuse)?.after(WallMs(0));
-        first.map(drop).ok_or_else(|| refuse("no calendar has such a day".to_owned()))
+        first.map(drop).ok_or_else(|| refuse("the cron expression matches no date".to_owned()))
     }
 
-    /// When it fires, in words. One that is given other times begins anew.
+    /// Returns the schedule's timing as text. When this text changes, the schedule starts afresh.
     pub fn when(&self) -> String {
         match (&self.cron, &self.every) {
             (Some(cron), _) => format!("{cron} {}", self.timezone.as_deref().unwrap_or("UTC")),
@@ -90,16 +92,18 @@ impl Schedule {
         }
     }
 
-    /// The first nominal time after `at`.
+    /// Returns the first scheduled firing time after `at`.
     pub fn after(&self, at: WallMs) -> Option<WallMs> {
         self.timing(FIRING_RULE).ok()?.after(at)
     }
 
-    /// The nominal time to fire for at `now`, if it has fired for all up to `last`. Of several that were missed it is the latest.
+    /// Returns the firing time that is due at `now`, given that all firings up to `last` are done.
+    /// If several were missed, returns only the latest.
     pub fn due(&self, last: WallMs, now: WallMs) -> Option<WallMs> {
         let timing = self.timing(FIRING_RULE).ok()?;
         let is_due = |after: u64| timing.after(WallMs(after)).is_some_and(|next| next <= now);
-        // Halves the time in which the last of them is, so that one rule says what the nominal times are.
+        // Binary search for the latest firing, so that `Timing::after` remains the only definition
+        // of firing times.
         let (mut low, mut high) = (Some(last.0).filter(|last| is_due(*last))?, now.0);
         while high - low > 1 {
             let middle = low.midpoint(high);
@@ -113,7 +117,10 @@ impl Schedule {
             (Some(cron), None, zone) => {
                 let parser = CronParser::builder().fixed_time_rule(rule).build();
                 let cron = parser.parse(cron).map_err(|error| {
-                    format!("`{cron}` is not cron, such as `30 6 * * MON-FRI`: {error}")
+                    format!(
+                        "`{cron}` is not a valid cron expression, such as `30 6 * * MON-FRI`: \
+                         {error}"
+                    )
                 })?;
                 let find = |name| {
                     let unknown = |_| format!("`{name}` is not a time zone, such as Europe/Vienna");
@@ -123,9 +130,11 @@ impl Schedule {
             }
             (None, Some(every), None) => match duration_ms(every) {
                 Ok(ms @ 1_000..) => Ok(Timing::Every(ms)),
-                _ => Err(format!("`{every}` is not a duration from 1s on, such as 30s, 5m or 1d")),
+                _ => Err(format!(
+                    "`{every}` is not a duration of at least 1s, such as 30s, 5m or 1d"
+                )),
             },
-            _ => Err("say either `every`, or `cron` and perhaps its `timezone`".to_owned()),
+            _ => Err("set either `every`, or `cron` with an optional `timezone`".to_owned()),
         }
     }
 }
@@ -164,7 +173,7 @@ mod tests {
         }
     }
 
-    /// What fires where a broker looks every seven minutes.
+    /// Returns the firing times that a broker finds when it polls every seven minutes.
     fn firings(schedule: &Schedule, from: &str, hours: u64) -> String {
         let mut last = time(from);
         let looks = (last.0..last.0 + hours * 3_600_000).step_by(420_000);

@@ -1,10 +1,9 @@
-//! The catalog as one piece of JSON, to be kept and read back.
+//! Encodes the whole catalog as a JSON snapshot and decodes it again; the `danube-meta` crate
+//! stores the result. Large snapshots are compressed, because topics take hundreds of bytes each
+//! and are very similar.
 //!
-//! A large one is compressed as it is written: its topics are much alike, and disk and network would carry hundreds of bytes
-//! for each. Where it is kept is left to the `meta` crate.
-//!
-//! Law: what was encoded decodes to an equal catalog, and bytes that are not a catalog give an
-//! error that says why, never a catalog that is half of one.
+//! Invariant: decoding an encoded catalog yields an equal catalog. Invalid input yields an error,
+//! never a partial catalog.
 
 use super::applied::Applied;
 use super::namespace::limits_before_level_4;
@@ -30,11 +29,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// From this format level on, a catalog with so many topics is compressed.
+/// Snapshots are compressed from this format level on, if they have at least `PACKED_TOPICS`
+/// topics.
 const PACKED_LEVEL: u32 = 15;
 const PACKED_TOPICS: usize = 1_000;
 
-/// The stored form; `docs/formats/catalog.md` describes it.
+/// The serialized form of the catalog, described in `docs/formats/catalog.md`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Snapshot {
@@ -44,46 +44,47 @@ struct Snapshot {
     namespaces: Map<NamespaceName, Namespace>,
     partitioned: Map<TopicName, u32>,
     topics: Map<TopicName, Topic>,
-    // Left out while there are none, so that a catalog which needs no level 3 does not claim it.
+    // Fields of later format levels are omitted while unused, so that older versions can read the
+    // snapshot. Format level 3:
     #[serde(default = "first_schema", skip_serializing_if = "is_first_schema")]
     next_schema: SchemaId,
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     subjects: Map<SubjectName, Subject>,
     #[serde(default, skip_serializing_if = "is_zero")]
     schema_changes: u64,
-    // The same for levels 4 and 5.
+    // Format levels 4 and 5:
     #[serde(default, skip_serializing_if = "Applied::is_empty")]
     applied: Applied,
     #[serde(default = "no_start", skip_serializing_if = "is_no_start")]
     log_opened: Incarnation,
     #[serde(default, skip_serializing_if = "is_zero")]
     logs_lost: u64,
-    // And for level 6.
+    // Format level 6:
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     templates: Map<TopicPattern, Template>,
-    // And for level 8.
+    // Format level 8:
     #[serde(default, skip_serializing_if = "Security::is_empty")]
     security: Security,
-    // And for level 9.
+    // Format level 9:
     #[serde(default, skip_serializing_if = "Option::is_none")]
     storage: Option<Storage>,
-    // And for level 10.
+    // Format level 10:
     #[serde(default, skip_serializing_if = "Option::is_none")]
     write_buffer: Option<WriteBuffer>,
-    // And for level 11.
+    // Format level 11:
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     brokers: Map<NodeId, Broker>,
-    // And for level 12.
+    // Format level 12:
     #[serde(default, skip_serializing_if = "LoadManager::is_default")]
     load_manager: LoadManager,
     #[serde(default, skip_serializing_if = "Wal::is_default")]
     wal: Wal,
-    // And for level 16.
+    // Format level 16:
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     retained_limits: RetainedLimits,
 }
 
-/// The namespaces with `policies` instead of their own.
+/// Returns a copy of `namespaces` in which every namespace's limits are replaced by `policies`.
 fn with_policies(
     namespaces: &Map<NamespaceName, Namespace>,
     policies: &Limits,
@@ -113,7 +114,8 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// What is read first. Every version finds the level, also where the rest is compressed.
+/// The part of a snapshot that is decoded first, so that every version can read the format level.
+/// `packed` holds the compressed snapshot in Base64.
 #[derive(Serialize, Deserialize)]
 struct Head {
     level: u32,
@@ -121,7 +123,7 @@ struct Head {
 }
 
 fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, std::io::Error> {
-    // Most writes are a few bytes.
+    // Buffer the encoder, because the JSON serializer mostly writes a few bytes at a time.
     let mut buffered = std::io::BufWriter::new(FrameEncoder::new(Vec::new()));
     serde_json::to_writer(&mut buffered, snapshot)?;
     let packed = BASE64_STANDARD.encode(buffered.into_inner()?.finish()?);
@@ -136,13 +138,14 @@ fn unpack(packed: &str) -> Result<Vec<u8>, String> {
 }
 
 impl Catalog {
-    /// The whole catalog as JSON.
+    /// Encodes the whole catalog as a JSON snapshot, compressed if it is large.
     pub fn encode(&self) -> Vec<u8> {
         let snapshot = Snapshot {
             level: self.level,
             next_topic: self.next_topic,
             incarnation: self.incarnation,
-            // Below level 4 nobody can have set limits, and older versions want to read numbers.
+            // Below format level 4 limits cannot be set, but older versions expect a number for
+            // each.
             namespaces: match self.level {
                 0..4 => with_policies(&self.namespaces, &limits_before_level_4()),
                 _ => self.namespaces.clone(),
@@ -170,14 +173,14 @@ impl Catalog {
         serde_json::to_vec(&snapshot).expect("plain data with text keys is JSON")
     }
 
-    /// Reads back what [`Catalog::encode`] wrote.
+    /// Decodes a snapshot written by [`Catalog::encode`].
     ///
     /// # Errors
-    /// [`Unsupported`](crate::FaultKind::Unsupported) when a later version wrote it, saying which
-    /// level it needs; [`Internal`](crate::FaultKind::Internal) when it is damaged.
+    /// [`Unsupported`](crate::FaultKind::Unsupported), naming the required format level, if a later
+    /// version wrote the snapshot; [`Internal`](crate::FaultKind::Internal) if it is corrupt.
     pub fn decode(bytes: &[u8]) -> Result<Catalog, Fault> {
         let damaged = |why: String| Fault::internal(format!("catalog snapshot is damaged: {why}"));
-        // The level first: of a later version's snapshot nothing else need be readable.
+        // Check the level first: the rest of a later version's snapshot may be unreadable.
         let Head { level, packed } =
             serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
         if level > LEVEL {
@@ -189,11 +192,14 @@ impl Catalog {
         let (mut names, mut owned) = (Map::new_sync(), BTreeMap::new());
         for (name, topic) in read.topics.iter() {
             if topic.id >= read.next_topic {
-                return Err(damaged(format!("topic `{name}` has the unused number {}", topic.id)));
+                return Err(damaged(format!(
+                    "topic `{name}` has id {}, which was never assigned",
+                    topic.id
+                )));
             }
             if let Some(other) = names.get(&topic.id) {
                 let id = topic.id;
-                return Err(damaged(format!("topics `{other}` and `{name}` share number {id}")));
+                return Err(damaged(format!("topics `{other}` and `{name}` share id {id}")));
             }
             names.insert_mut(topic.id, name.clone());
             *owned.entry(topic.owner).or_insert(0_u64) += 1;
@@ -202,14 +208,19 @@ impl Catalog {
         let mut definitions_len = 0_u64;
         for (name, subject) in read.subjects.iter() {
             if subject.id >= read.next_schema {
-                return Err(damaged(format!("subject `{name}` has the unused id {}", subject.id)));
+                return Err(damaged(format!(
+                    "subject `{name}` has id {}, which was never assigned",
+                    subject.id
+                )));
             }
             if let Some(other) = schema_names.get(&subject.id) {
                 let id = subject.id;
                 return Err(damaged(format!("subjects `{other}` and `{name}` share id {id}")));
             }
             if subject.versions.keys().any(|version| *version >= subject.next_version) {
-                return Err(damaged(format!("subject `{name}` has an unused version")));
+                return Err(damaged(format!(
+                    "subject `{name}` has a version number that was never assigned"
+                )));
             }
             schema_names.insert_mut(subject.id, name.clone());
             let lens = subject.versions.values().map(|version| version.definition.len() as u64);

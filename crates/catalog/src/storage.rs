@@ -1,6 +1,6 @@
-//! Where the log has its second home: an object store, or a file system that several machines share.
+//! The configuration of remote storage for the log: an object store or a shared file system.
 //!
-//! Law: what opens it is shown to nobody who reads documents.
+//! Invariant: credentials never appear in catalog documents or debug output.
 
 use crate::Catalog;
 use danube_core::fault::Fault;
@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The option that is none of the store: what new topics with an intent promise.
+/// The option that sets the default persistence level of new topics with an intent. It is not an
+/// option of the storage backend.
 const LEVEL: &str = "persistence";
 /// The option whose value is a URL, which may hold a password or a signature.
 const ENDPOINT: &str = "endpoint";
-/// Options that are shown; all others may be secrets.
+/// The storage options that may be displayed; all others are treated as secrets.
 const OPEN_OPTIONS: [&str; 10] = [
     LEVEL,
     "region",
@@ -27,23 +28,24 @@ const OPEN_OPTIONS: [&str; 10] = [
     "account_name",
     "project",
 ];
-/// Longest root, name and value, in bytes, and most options.
+/// Maximum length of the storage root (bucket and prefix, or directory), in bytes.
 const ROOT_LEN_MAX: usize = 1024;
+/// Maximum length of an option's name or value, in bytes.
 const OPTION_LEN_MAX: usize = 16 << 10;
 const OPTIONS_MAX: usize = 32;
 
-/// What kind of home it is.
+/// The kind of remote storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StorageMode {
-    /// A directory that all brokers see.
+    /// A directory that is mounted on all brokers.
     SharedFs,
-    /// An object store.
+    /// An object store such as S3.
     ObjectStore,
 }
 
 impl StorageMode {
-    /// The stored spelling.
+    /// Returns the mode's name as it is stored and shown.
     pub fn as_str(self) -> &'static str {
         match self {
             StorageMode::SharedFs => "shared_fs",
@@ -52,30 +54,29 @@ impl StorageMode {
     }
 }
 
-/// A shared store, as the brokers open it.
+/// The configuration that brokers use to connect to remote storage.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Storage {
-    /// What kind it is.
     pub mode: StorageMode,
-    /// `s3`, `gcs`, `azblob` or `filesystem`.
+    /// The storage backend: `s3`, `gcs`, `azblob` or `filesystem`.
     pub backend: String,
-    /// The bucket with a prefix, or the directory.
+    /// The bucket and key prefix, or the directory path.
     pub root: String,
-    /// How to get in.
+    /// Backend options, such as the region, the endpoint and credentials.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
 }
 
 impl Storage {
-    /// Its options, without what is a secret or may be one.
+    /// Returns the storage options with all possible secrets redacted.
     pub fn shown_options(&self) -> BTreeMap<String, String> {
         let shown =
             |(name, value): (&String, &String)| (name.clone(), Storage::shown_option(name, value));
         self.options.iter().map(shown).collect()
     }
 
-    /// Returns the value of one option as it may be shown.
+    /// Returns the value of one storage option for display, with secrets redacted.
     pub fn shown_option(name: &str, value: &str) -> String {
         match name {
             ENDPOINT => redact_url(value),
@@ -84,8 +85,8 @@ impl Storage {
         }
     }
 
-    /// Returns whether `text` has the form of an option name. Anything else may be a mistyped key,
-    /// and must not be quoted.
+    /// Returns whether `text` has the form of an option name. Other text may be a mistyped secret
+    /// key, and must not be quoted in errors.
     pub fn is_option_name(text: &str) -> bool {
         (1..=32).contains(&text.len()) && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'_'))
     }
@@ -95,7 +96,8 @@ impl Storage {
         !OPEN_OPTIONS.contains(&name)
     }
 
-    /// Removes this store's secrets from `text`. The error of a server may echo the request.
+    /// Redacts this configuration's secrets from `text`, because a storage server's error may echo
+    /// the request.
     pub fn redact(&self, text: &str) -> String {
         // Replacing a shorter value would garble ordinary words, and thereby reveal it.
         const LEN_MIN: usize = 6;
@@ -105,16 +107,17 @@ impl Storage {
         })
     }
 
-    /// What new topics with an intent promise, unless somebody says so.
+    /// Returns the default persistence level for new topics with an intent: the `persistence`
+    /// option, else `wal_shipped`.
     pub fn level(&self) -> Persistence {
         let said = self.options.get(LEVEL).and_then(|text| Persistence::parse(text).ok());
         said.unwrap_or(Persistence::WalShipped)
     }
 
-    /// Refuses what no store has.
+    /// Validates the size of the configuration and its `persistence` option.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), naming it.
+    /// [`Invalid`](crate::FaultKind::Invalid), describing the problem.
     pub fn check(&self) -> Result<(), Fault> {
         let texts = self.options.iter().flat_map(|(name, value)| [name, value]);
         let longest = texts.map(String::len).max().unwrap_or(0);
@@ -123,13 +126,15 @@ impl Storage {
             || longest > OPTION_LEN_MAX
         {
             return Err(Fault::invalid(format!(
-                "a store has a root of at most {ROOT_LEN_MAX} bytes, and at most {OPTIONS_MAX} options of \
-                 {OPTION_LEN_MAX} bytes"
+                "the storage configuration is too large: the root may have at most \
+                 {ROOT_LEN_MAX} bytes, and there may be at most {OPTIONS_MAX} options of \
+                 {OPTION_LEN_MAX} bytes each"
             )));
         }
         match self.options.get(LEVEL).map(|text| Persistence::parse(text)).transpose()? {
             Some(Persistence::WalBuffered) => Err(Fault::invalid(
-                "new topics cannot promise a write buffer, which may be taken away; give wal, wal_shipped or tier",
+                "wal_buffered cannot be the default persistence of new topics, because the \
+                 write buffer can be disabled; use wal, wal_shipped or tier",
             )),
             _ => Ok(()),
         }
@@ -137,34 +142,36 @@ impl Storage {
 }
 
 impl Catalog {
-    /// Whether a topic that delivers so can have this level.
+    /// Checks that a topic with this delivery mode can use the persistence `level`.
     ///
     /// # Errors
-    /// [`Precondition`](crate::FaultKind::Precondition): nothing is stored, or there is no shared store.
+    /// [`Precondition`](crate::FaultKind::Precondition) if the topic stores no messages, or the
+    /// level needs remote storage or a write buffer that is not configured.
     pub fn check_persistence(&self, level: Persistence, delivery: Delivery) -> Result<(), Fault> {
         let level = match () {
             () if delivery == Delivery::NonReliable => {
                 return Err(Fault::precondition(
-                    "a NonReliable topic has no persistence: nothing is stored there",
+                    "a NonReliable topic has no persistence level, because it stores no \
+                     messages",
                 ));
             }
             () if level.needs_store() && self.storage().is_none() => level.as_str(),
             () if level == Persistence::WalBuffered && self.write_buffer().is_none() => {
                 return Err(Fault::precondition(
-                    "persistence wal_buffered needs a write buffer, and there is none; give the log one with danube ctl \
-                     cluster write-buffer enable",
+                    "persistence wal_buffered needs a write buffer, but none is configured; \
+                     enable one with danube ctl cluster write-buffer enable",
                 ));
             }
             () => return Ok(()),
         };
         Err(Fault::precondition(format!(
-            "persistence {level} needs a shared store, and there is none; give the log one with danube ctl cluster \
-             storage object-store, or shared-fs"
+            "persistence {level} needs shared storage, but none is configured; set it up \
+             with danube ctl cluster storage object-store, or shared-fs"
         )))
     }
 }
 
-/// Without what may be a secret.
+/// Redacts every option that may be a secret.
 impl fmt::Debug for Storage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Storage")

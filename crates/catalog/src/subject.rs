@@ -1,9 +1,9 @@
-//! What the registry knows of a subject: its versions, what it promises, and who changed what.
+//! The schema registry's record of a subject: its versions, compatibility settings and history.
 //!
-//! Whether a new version may follow the others is decided before it is proposed, by whoever has the
-//! parsers; here it counts that nothing changed in between ([`Subject::revision`]). Law: a version's
-//! number is never given twice, its bytes never change, and every list that a client can make grow
-//! has a bound here.
+//! The broker checks compatibility before it proposes a new version; the catalog only verifies that
+//! the subject has not changed since then ([`Subject::revision`]).
+//!
+//! Invariant: version numbers are never reused, and a version's definition never changes.
 
 use super::Map;
 use danube_core::ids::{SchemaId, WallMs};
@@ -12,33 +12,34 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Subjects of one registry.
+/// Maximum number of schema subjects.
 pub const SUBJECTS_MAX: usize = 10_000;
-/// Versions of one subject.
+/// Maximum number of versions of one schema subject.
 pub const VERSIONS_MAX: usize = 1_000;
-/// Bytes of all definitions together: they are in memory and in every snapshot.
+/// Maximum total size of all schema definitions, in bytes. They are held in memory and in every
+/// snapshot.
 pub const DEFINITIONS_LEN_MAX: u64 = 256 << 20;
-/// Remembered changes of one subject or topic; the oldest gives way.
+/// Maximum number of entries in the schema history of one subject or topic; the oldest is evicted
+/// first.
 pub const HISTORY_LEN_MAX: usize = 200;
 
-/// A subject with its versions. One without versions is not shown, but keeps its numbers and its
-/// history for the day when somebody registers it again.
+/// A schema subject with its versions. A subject without versions is hidden, but keeps its ID,
+/// version counter and history in case it is registered again.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Subject {
-    /// Its number, never given to another.
+    /// The subject's ID, which is never reused.
     pub id: SchemaId,
-    /// Grows with every change that a compatibility check depends on.
+    /// A counter that increases with every change that could invalidate a compatibility check.
     pub revision: u64,
-    /// What it promises about its versions.
+    /// The compatibility mode that new schema versions must satisfy.
     pub compatibility: Compatibility,
-    /// How strictly that is meant.
+    /// How strictly compatibility is checked for JSON Schema and Protobuf.
     pub levels: Levels,
-    /// The number of the next version.
+    /// The number that the next registered version will get.
     pub(crate) next_version: u32,
-    /// Its versions by number.
     pub versions: Map<u32, SchemaVersion>,
-    /// Who changed what, the latest [`HISTORY_LEN_MAX`] of it.
+    /// The latest [`HISTORY_LEN_MAX`] changes to the subject, with their authors.
     pub history: Vec<SubjectRecord>,
 }
 
@@ -55,12 +56,12 @@ impl Subject {
         }
     }
 
-    /// The highest version.
+    /// Returns the latest schema version and its number.
     pub fn latest(&self) -> Option<(u32, &SchemaVersion)> {
         self.versions.iter().next_back().map(|(number, version)| (*number, version))
     }
 
-    /// The version that has this type and fingerprint.
+    /// Returns the number of the existing version that has this schema type and fingerprint.
     pub fn same(&self, schema_type: SchemaType, fingerprint: &str) -> Option<u32> {
         let mut versions = self.versions.iter();
         let found = versions.find(|(_, version)| {
@@ -74,81 +75,59 @@ impl Subject {
     }
 }
 
-/// One version of a subject.
+/// One registered version of a schema subject.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaVersion {
-    /// Its language.
     pub schema_type: SchemaType,
-    /// Exactly what was registered.
+    /// The schema text exactly as it was registered.
     pub definition: Arc<str>,
-    /// Of the canonical form; two definitions that mean the same have the same.
+    /// A hash of the schema's canonical form, so that equivalent definitions have the same
+    /// fingerprint.
     pub fingerprint: Arc<str>,
-    /// The versions that the definition's references stand for, by subject.
+    /// The version that each subject referenced by this schema is pinned to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub references: BTreeMap<SubjectName, u32>,
-    /// For people.
     pub description: Arc<str>,
-    /// Who made it, as they said.
+    /// The author named in the registration request; not verified.
     pub created_by: Arc<str>,
-    /// When it was registered.
     pub created_at: WallMs,
-    /// For people and programs.
+    /// Free-form tags from the registration request.
     pub tags: Vec<String>,
 }
 
-/// One line of a subject's history.
+/// One entry in the history of a schema subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubjectRecord {
-    /// When.
     pub at: WallMs,
-    /// Who, as far as the broker knows.
+    /// The caller that made the change, as identified by the broker.
     pub by: String,
-    /// What.
     #[serde(flatten)]
     pub what: SubjectEvent,
 }
 
-/// What happened to a subject.
+/// A change to a schema subject, as recorded in its history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum SubjectEvent {
-    /// A version was added.
-    Registered {
-        /// Its number.
-        version: u32,
-        /// Its language.
-        schema_type: SchemaType,
-        /// Its fingerprint.
-        fingerprint: String,
-    },
-    /// A version was removed.
-    Deleted {
-        /// Its number.
-        version: u32,
-        /// Its fingerprint.
-        fingerprint: String,
-    },
-    /// What the subject promises was changed.
-    CompatibilitySet {
-        /// What it was.
-        from: Promise,
-        /// What it is.
-        to: Promise,
-    },
+    /// A schema version was registered.
+    Registered { version: u32, schema_type: SchemaType, fingerprint: String },
+    /// A schema version was deleted.
+    Deleted { version: u32, fingerprint: String },
+    /// The subject's compatibility settings were changed.
+    CompatibilitySet { from: Promise, to: Promise },
 }
 
-/// A compatibility mode with its levels.
+/// A schema compatibility mode together with the strictness level for each schema language.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
-    /// The mode.
     pub mode: Compatibility,
-    /// The levels.
     #[serde(flatten)]
     pub levels: Levels,
 }
 
-/// Adds to a history, at the cost of its oldest line where that is one too many.
+/// Appends an entry to a history, evicting the oldest entry if the history has reached
+/// [`HISTORY_LEN_MAX`].
 pub(crate) fn keep_latest<T>(history: &mut Vec<T>, line: T) {
     if history.len() >= HISTORY_LEN_MAX {
         history.remove(0);

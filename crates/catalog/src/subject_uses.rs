@@ -1,6 +1,5 @@
-//! Which topics use a schema subject, and which versions of other subjects refer to it.
-//!
-//! Derived from the topics and subjects of the catalog, and never stored.
+//! An index of the topics that use each schema subject, and of the schema versions that reference
+//! it. It is derived from the catalog's topics and subjects, and never stored.
 
 use crate::index::Index;
 use crate::{SchemaVersion, Subject, Topic};
@@ -10,7 +9,8 @@ use danube_core::schema::SubjectName;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct SubjectUses {
     topics: Index<String, TopicName>,
-    /// By referenced subject: the referring subject and version, and the version that it pins.
+    /// For each referenced subject: the referring subject and version, mapped to the version that
+    /// the reference is pinned to.
     references: Index<SubjectName, (SubjectName, u32), u32>,
 }
 
@@ -59,7 +59,7 @@ impl SubjectUses {
         }
     }
 
-    /// Returns the topics and partitions that use `subject`, by name.
+    /// Returns the topics and partitions that use the schema `subject`, ordered by name.
     pub(crate) fn topics<'a>(
         &'a self,
         subject: &str,
@@ -67,7 +67,8 @@ impl SubjectUses {
         self.topics.entries(subject).map(|(topic, ())| topic)
     }
 
-    /// Returns each subject and version that refers to `subject`, with the version that it pins.
+    /// Returns each schema subject and version that references `subject`, with the version of
+    /// `subject` that it is pinned to.
     pub(crate) fn references(
         &self,
         subject: &SubjectName,

@@ -1,11 +1,10 @@
-//! Templates: what a topic is that nobody made before it was used.
+//! Templates: the settings for topics that are created automatically on first use.
 //!
-//! The first publish or subscription makes the topic with the most specific template that matches its
-//! name. It is then a topic like any other: what it was made with stays with it, whatever becomes of
-//! the template. Only when it expires is asked of the template, each time.
+//! The first publish or subscribe creates the topic from the most specific template that matches
+//! its name. The settings are copied, so later changes to the template do not affect the topic;
+//! only the idle expiry is always read from the current template.
 //!
-//! Law: a template that the catalog took makes topics that the catalog takes, as long as their
-//! namespace is there.
+//! Invariant: an accepted template always yields valid topics, as long as their namespace exists.
 
 use crate::{Catalog, Map, ObjectKey, SYSTEM_NAMESPACE, SchemaConfig, TopicOverrides};
 use danube_core::fault::Fault;
@@ -14,35 +13,36 @@ use danube_core::name::TopicName;
 use danube_core::pattern::TopicPattern;
 use serde::{Deserialize, Serialize};
 
-/// Templates of one catalog; each new topic is held against them.
+/// Maximum number of topic templates. Each new topic is matched against them in a linear scan.
 pub const TEMPLATES_MAX: usize = 1_000;
 
-/// What a topic gets that is made by its first use.
+/// The settings given to a topic that is created automatically on first use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Template {
-    /// What it is for.
+    /// The intent (the preset for a use case, such as `task_queue`) of the created topics.
     pub intent: Option<Intent>,
-    /// How messages travel; ignored where an intent is given.
+    /// The delivery mode of the created topics; ignored if an intent is given.
     pub delivery: Delivery,
-    /// Subject and validation.
+    /// The schema subject and validation settings of the created topics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<SchemaConfig>,
-    /// What is set beside the intent.
+    /// Settings that override the intent's defaults on the created topics.
     #[serde(default, skip_serializing_if = "TopicOverrides::is_empty")]
     pub overrides: TopicOverrides,
-    /// After how long without use and without anything unfinished the topic goes, in milliseconds.
+    /// How long a created topic may be unused, with no unfinished messages, before it is deleted,
+    /// in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_after_idle_ms: Option<u64>,
 }
 
 impl Template {
-    /// How messages travel in the topics that it makes.
+    /// Returns the delivery mode of the topics that this template creates.
     pub fn delivery(&self) -> Delivery {
         self.intent.map_or(self.delivery, Intent::delivery)
     }
 
-    /// Checks that topics under `pattern` can be made with it.
+    /// Checks that this template can create valid topics for names that match `pattern`.
     pub(crate) fn check(&self, pattern: &TopicPattern, catalog: &Catalog) -> Result<(), Fault> {
         let named = format!("template `{pattern}`");
         if let Some(namespace) = pattern.namespace() {
@@ -68,16 +68,16 @@ impl Template {
         let needs_log = self.overrides.needs_log() || self.overrides.dead_letter_topic.is_some();
         if needs_log && self.delivery() == Delivery::NonReliable {
             return Err(Fault::precondition(format!(
-                "{named} makes NonReliable topics: nothing is stored there, so they can have neither \
-                 a wal_sync_mode, nor retention, nor a dead-letter topic"
+                "{named} creates NonReliable topics, which store no messages, so it cannot \
+                 set a wal_sync_mode, retention or a dead-letter topic"
             )));
         }
         if let Some(target) = &self.overrides.dead_letter_topic
             && (target.partition().is_some() || catalog.namespace(&target.namespace()).is_none())
         {
             return Err(Fault::precondition(format!(
-                "{named} cannot send dead letters to `{target}`: that is a name for partitions, or its \
-                 namespace does not exist; name another topic"
+                "{named} cannot send dead letters to `{target}`: the name is reserved for \
+                 partitions, or its namespace does not exist; name another topic"
             )));
         }
         if let Some(level) = self.overrides.persistence {
@@ -85,8 +85,8 @@ impl Template {
         }
         if self.expires_after_idle_ms == Some(0) {
             return Err(Fault::invalid(format!(
-                "{named} expires after 0 ms, so a topic would go before it is used; give a time, or \
-                 leave it out to keep topics"
+                "{named} expires after 0 ms, so topics would be deleted before they are \
+                 used; give a longer time, or omit it to keep topics"
             )));
         }
         self.overrides.check()
@@ -94,31 +94,32 @@ impl Template {
 }
 
 impl Catalog {
-    /// All templates, the more specific first.
+    /// Returns all topic templates, most specific pattern first.
     pub fn templates(&self) -> impl Iterator<Item = (&TopicPattern, &Template)> {
         self.templates.iter()
     }
 
-    /// The template with exactly this pattern.
+    /// Returns the topic template with exactly this pattern.
     pub fn template(&self, pattern: &TopicPattern) -> Option<&Template> {
         self.templates.get(pattern)
     }
 
-    /// The template that `topic` is made with when it is used and does not exist. Partitions have that
-    /// of their base.
+    /// Returns the template from which `topic` would be created on first use. A partition uses the
+    /// template of its parent topic.
     pub fn template_for(&self, topic: &TopicName) -> Option<(&TopicPattern, &Template)> {
         let base = topic.base();
         self.templates().find(|(pattern, _)| pattern.matches(&base))
     }
 
-    /// The template that made the topic `base`, or its partitions.
+    /// Returns the pattern of the template that created the topic `base` or its partitions.
     pub fn made_by(&self, base: &TopicName) -> Option<&TopicPattern> {
         let first = self.partitions(base).into_iter().next()?;
         self.topic(&first)?.template.as_ref()
     }
 
-    /// After how long without use the topic goes by itself, in milliseconds, as the template that made it
-    /// says now. What a manifest declares stays, and so do dead letters while their topic is there.
+    /// Returns the idle time after which the topic is deleted automatically, in milliseconds,
+    /// according to the current version of its template. A topic does not expire if a manifest
+    /// declares it, if it has schedules, or if it is the dead-letter topic of an existing topic.
     pub fn expires_after_idle_ms(&self, topic: &TopicName) -> Option<u64> {
         let base = topic.base();
         let template = self.template(self.made_by(&base)?)?;
@@ -129,8 +130,9 @@ impl Catalog {
         template.expires_after_idle_ms.filter(|_| may_go)
     }
 
-    /// What a client that wants to use `base` finds: its partitions, or the topic that its first use
-    /// will make; nothing where only a producer that says how may make it.
+    /// Returns the topic names that a client of `base` should connect to: its existing partitions,
+    /// or `base` itself if a template will create it on first use. Empty if the topic does not
+    /// exist and no template matches.
     pub fn usable(&self, base: &TopicName) -> Vec<TopicName> {
         match self.partitions(base) {
             none if none.is_empty() && self.template_for(base).is_some() => vec![base.clone()],

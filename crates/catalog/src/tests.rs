@@ -1,4 +1,4 @@
-//! Tests of what the catalog answers; what changes it is tested with the changes.
+//! Tests of catalog queries and snapshots. Mutations are tested in the `change` module.
 
 use super::*;
 use crate::change::{
@@ -46,10 +46,11 @@ fn attach(id: TopicId, consumer: &str) -> Change {
 }
 
 fn take(catalog: &mut Catalog, at: u64, change: Change) -> Outcome {
-    catalog.apply(&Command::new(change, WallMs(at))).expect("the change is taken")
+    catalog.apply(&Command::new(change, WallMs(at))).expect("the change is accepted")
 }
 
-/// What level 6 has: names of more parts, templates, and a topic that one made.
+/// Returns a catalog with the features of format level 6: multi-segment names, a template, and a
+/// topic created from it.
 fn sample_with_templates() -> Catalog {
     let mut catalog = sample();
     let template = Template {
@@ -74,7 +75,8 @@ fn sample_with_templates() -> Catalog {
     catalog
 }
 
-/// A catalog with a bit of everything.
+/// Returns a catalog with partitioned and plain topics, a subscription and a pending failure
+/// policy.
 fn sample() -> Catalog {
     let mut catalog = Catalog::default();
     take(&mut catalog, 10, create("/default/jobs", Some(2), Some(Intent::TaskQueue)));
@@ -115,7 +117,7 @@ fn register(name: &str, definition: &str, expects: u64) -> Change {
     .into()
 }
 
-/// The same, with schemas.
+/// Returns the [`sample`] catalog with schema subjects added.
 fn sample_with_schemas() -> Catalog {
     let mut catalog = sample();
     take(&mut catalog, 15, register("live-value", "true", 0));
@@ -205,14 +207,14 @@ fn a_subject_without_versions_keeps_its_history_and_gives_way_when_room_is_neede
         assert!(catalog.document(&format!("/schemas/{name}/history")).is_some());
     }
     take(&mut catalog, 20_002, register("one more", "true", 0));
-    assert_eq!(catalog.subject_record("s3"), None, "the longest empty one gave way");
+    assert_eq!(catalog.subject_record("s3"), None, "the longest empty one is evicted");
     let kept = catalog.subject_record("s7").expect("kept").revision;
     let Outcome::SchemaRegistered { version, .. } =
         take(&mut catalog, 20_003, register("s7", "true", kept))
     else {
         panic!("registered")
     };
-    assert_eq!(version, 2, "a version's number is not given again");
+    assert_eq!(version, 2, "version numbers are not reused");
 }
 
 #[test]
@@ -347,7 +349,7 @@ fn a_subscription_inherits_once_and_keeps_what_was_set() {
     assert_eq!(inherited.max_redelivery_count, 5);
     assert_eq!(inherited.dead_letter_topic, Some(topic("/default/jobs-dlq")));
 
-    // Set before anybody subscribed, on both partitions; part-0 has the subscription already.
+    // Set the policy on both partitions; only part-0 already has the subscription.
     let own = FailurePolicy { max_redelivery_count: 8, ..inherited };
     let set = SetFailurePolicy {
         topic: topic("/default/jobs"),
@@ -363,7 +365,8 @@ fn a_subscription_inherits_once_and_keeps_what_was_set() {
         assert_eq!(topic.policies_ahead.size(), 0);
     }
 
-    // No policy where nothing can fail, and the fallback where nobody said anything.
+    // A non-reliable topic has no failure policy, and a topic without an intent gets the default
+    // one.
     let id = |catalog: &Catalog, name: &str| catalog.topic(&topic(name)).expect("made").id;
     let (live, plain) = (id(&catalog, "/default/live"), id(&catalog, "/default/jobs-2"));
     take(&mut catalog, 22, attach(live, "w-1"));
@@ -385,7 +388,7 @@ fn only_the_latest_consumers_are_remembered() {
     };
     let consumers = &topic.subscriptions.get(&subscription("workers")).expect("made").consumers;
     assert_eq!(consumers.size(), CONSUMERS_MAX);
-    assert!(!knows("w-1") && !knows("c-0"), "the oldest gave way");
+    assert!(!knows("w-1") && !knows("c-0"), "the oldest are evicted");
     assert!(knows("c-1") && knows(&format!("c-{CONSUMERS_MAX}")));
 }
 
@@ -417,7 +420,11 @@ fn what_a_catalog_has_not_heard_of_was_not_deleted() {
         (1..=4).filter(|id| catalog.was_deleted(TopicId(*id))).collect()
     };
     assert_eq!(deleted(&now), [1, 3]);
-    assert_eq!(deleted(&before), [0; 0], "one that lags says nothing of later topics");
+    assert_eq!(
+        deleted(&before),
+        [0; 0],
+        "a lagging catalog does not report later topics as deleted"
+    );
 }
 
 #[test]
@@ -435,7 +442,11 @@ fn what_was_touched_is_known_for_a_while_and_then_found_by_comparing() {
     assert_eq!(now.affected_since(&start), ids(1..=3_000));
     assert_eq!(now.affected_since(&now), BTreeSet::new());
     let read = Catalog::decode(&now.encode()).expect("our own");
-    assert_eq!(read.affected_since(&now), ids(1..=3_000), "of another origin nothing is known");
+    assert_eq!(
+        read.affected_since(&now),
+        ids(1..=3_000),
+        "a catalog from a snapshot shares no change history"
+    );
     assert_eq!(read, now);
 }
 

@@ -1,15 +1,14 @@
-//! The longest duration and the latest time that a request may name.
-//!
-//! These limits apply to new input only. Stored settings and messages that exceed them stay valid.
+//! Upper bounds on the durations and timestamps in requests. They apply to new input only: stored
+//! settings and messages that exceed them stay valid.
 
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::position::Rfc3339;
 use danube_core::task::{Task, attribute};
 
-/// Longest duration, in milliseconds: 100 years.
+/// The longest duration that a request may specify, in milliseconds: 100 years.
 pub const DURATION_MS_MAX: u64 = 36_525 * 86_400_000;
-/// Latest time for which a message may be delayed: the end of the year 2199.
+/// The latest time until which a message may be delayed: the end of the year 2199.
 pub const TIME_MAX: WallMs = WallMs(7_258_118_399_999);
 
 /// Checks the duration of the setting `name`.

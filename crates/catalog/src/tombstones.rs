@@ -1,32 +1,34 @@
-//! The trees of tasks that were cancelled on a topic.
+//! Records the cancelled task trees (a root task and its descendants) of a topic. They are kept in
+//! the catalog rather than in the topic's log, because the end of a log can be lost with its
+//! machine.
 //!
-//! They are in the catalog and not in the topic's log, because the end of a log may be lost with its machine.
-//!
-//! Law: numbers rise with each tombstone, so whoever has followed some need not look at them again.
+//! Invariant: tombstone numbers only increase, so a reader can process new tombstones
+//! incrementally.
 
 use crate::Map;
 use danube_core::ids::WallMs;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Tombstones of one topic; the oldest gives way, and whoever proposes one sees to it that it may.
+/// Maximum number of task cancellation tombstones per topic. The oldest is evicted first; the
+/// proposer of a new one must check that this is safe.
 pub const TOMBSTONES_MAX: usize = 65_536;
 
-/// A tree was cancelled.
+/// The record that a task tree (a root task and its descendants) was cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tombstone {
-    /// From 1 on.
+    /// The tombstone's sequence number within its topic, starting at 1.
     pub number: u64,
-    /// The tree's name.
+    /// The ID of the cancelled tree's root task.
     pub root: Arc<str>,
-    /// When.
+    /// When the tree was cancelled.
     pub at: WallMs,
-    /// Why, for people.
+    /// A human-readable reason for the cancellation.
     pub reason: String,
 }
 
-/// Those of one topic. Cheap to clone.
+/// The cancelled task trees of one topic. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Tombstone>", into = "Vec<Tombstone>")]
 pub struct Tombstones {
@@ -35,23 +37,22 @@ pub struct Tombstones {
 }
 
 impl Tombstones {
-    /// Whether nothing was ever cancelled.
     pub fn is_empty(&self) -> bool {
         self.by_number.is_empty()
     }
 
-    /// That of a tree.
+    /// Returns the tombstone of the task tree `root`, if that tree was cancelled.
     pub fn get(&self, root: &str) -> Option<&Tombstone> {
         self.by_number.get(self.numbers.get(root)?)
     }
 
-    /// The one that would give way to a tombstone for `root`.
+    /// Returns the tombstone that would be evicted to make room for one for `root`, if any.
     pub fn displaced_by(&self, root: &str) -> Option<&Tombstone> {
         let is_full = self.by_number.size() >= TOMBSTONES_MAX && self.get(root).is_none();
         self.by_number.first().filter(|_| is_full).map(|(_, oldest)| oldest)
     }
 
-    /// Those that came after these were `before`.
+    /// Returns the tombstones that were added since the earlier state `before`.
     pub fn since(&self, before: &Tombstones) -> impl Iterator<Item = &Tombstone> + use<'_> {
         self.by_number.range(before.next_number()..).map(|(_, tombstone)| tombstone)
     }
@@ -60,7 +61,8 @@ impl Tombstones {
         self.by_number.last().map_or(1, |(number, _)| number.saturating_add(1))
     }
 
-    /// Adds one, unless it is there; those from before `kept_from` go.
+    /// Adds a tombstone for `root` unless one exists. Then evicts tombstones that are older than
+    /// `kept_from` or exceed [`TOMBSTONES_MAX`].
     pub(crate) fn add(&mut self, root: &str, reason: &str, at: WallMs, kept_from: WallMs) {
         if self.numbers.contains_key(root) {
             return;

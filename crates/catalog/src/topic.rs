@@ -1,10 +1,8 @@
-//! What the catalog knows of a topic, its subscriptions and their consumers.
+//! The catalog's records of a topic, its subscriptions and their consumers. Cursors are stored in
+//! the log, and live connections are tracked by the broker.
 //!
-//! These are records. How far a subscription has come is in the log, who is connected is with the
-//! broker.
-//!
-//! Law: a subscription's number is never given twice within its topic, and everything that a
-//! client can make grow has a bound here.
+//! Invariant: subscription IDs are never reused within a topic, and every collection here that
+//! clients can grow has a size limit.
 
 use super::subject::keep_latest;
 use super::{Catalog, Map, Tombstones, TopicOverrides};
@@ -17,74 +15,80 @@ use danube_core::policy::{FailurePolicy, SubscriptionType};
 use danube_core::schema::ValidationPolicy;
 use serde::{Deserialize, Serialize};
 
-/// Consumers remembered per subscription; the one that attached longest ago gives way.
+/// Maximum number of consumers recorded per subscription; the one that attached longest ago is
+/// evicted first.
 pub const CONSUMERS_MAX: usize = 256;
-/// Failure policies of one topic that were set for subscriptions that do not exist yet.
+/// Maximum number of failure policies per topic that are set for subscriptions that do not exist
+/// yet.
 pub const POLICIES_AHEAD_MAX: usize = 256;
 
-/// A topic or topic partition by name and number.
+/// The name and ID of a topic or topic partition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TopicRef {
-    /// Its name.
     pub name: TopicName,
-    /// Its number.
     pub id: TopicId,
 }
 
-/// A topic or topic partition.
+/// The catalog's record of a topic or topic partition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topic {
-    /// Its number, never given to another.
+    /// The topic's ID, which is never reused.
     pub id: TopicId,
-    /// The broker that serves it, until it has released it to another.
+    /// The broker that serves the topic. During a move, this is the old owner until it releases the
+    /// topic.
     #[serde(default = "NodeId::alone", skip_serializing_if = "NodeId::is_alone")]
     pub owner: NodeId,
-    /// Grows with each new owner.
+    /// The ownership epoch, which increases each time the topic gets a new owner.
     pub epoch: Epoch,
-    /// The broker that owns it once it is released.
+    /// The target broker of a pending move, which becomes the owner once the current owner releases
+    /// the topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<NodeId>,
-    /// When it was last told to move. Level 13.
+    /// When the topic was last assigned to another broker. Needs format level 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assigned_at: Option<WallMs>,
-    /// Who takes it from the shared store, while its owner is away. Level 11.
+    /// The failover in progress while the topic's owner is unreachable. Needs format level 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<Failover>,
-    /// When it was made.
     pub created_at: WallMs,
-    /// How messages travel.
+    /// Whether delivery is reliable (stored and redelivered) or best effort.
     pub delivery: Delivery,
-    /// The expanded intent, if it was made with one.
+    /// The settings derived from the topic's intent (its use-case preset), if it was created with
+    /// one.
     pub settings: Option<StreamSettings>,
-    /// The schema subject that its messages belong to.
+    /// The schema subject that the topic's messages are validated against.
     pub schema_subject: Option<String>,
-    /// What it does with messages that do not fit their schema.
+    /// The topic's schema validation settings and their history.
     #[serde(default, skip_serializing_if = "TopicSchema::is_default")]
     pub schema: TopicSchema,
-    /// The template that made it, where it was made by its first use.
+    /// The pattern of the template that created the topic on first use, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template: Option<TopicPattern>,
-    /// What was set for it beside its intent.
+    /// The settings that override the defaults of the topic's intent.
     #[serde(default, skip_serializing_if = "TopicOverrides::is_empty")]
     pub overrides: TopicOverrides,
-    /// Its subscriptions.
     pub subscriptions: Map<SubscriptionName, Subscription>,
-    /// Failure policies that wait for their subscription.
+    /// Failure policies set in advance for subscriptions that do not exist yet.
+    #[serde(rename = "policies_ahead")]
     pub policies_ahead: Map<SubscriptionName, FailurePolicy>,
-    /// No new message has an offset below this: the log that had those before was lost.
+    /// The lowest offset that a new message may get. It is raised when the log with the earlier
+    /// offsets is lost, so that offsets are not reused.
     #[serde(default = "no_offset", skip_serializing_if = "is_no_offset")]
     pub first_offset: Offset,
-    /// Where it ended when its last subscription was removed: what came before that was somebody's.
-    #[serde(default = "no_offset", skip_serializing_if = "is_no_offset")]
+    /// The topic's end offset when its last subscription was deleted. Messages from here on were
+    /// published with no subscription.
+    #[serde(rename = "unheard_from", default = "no_offset", skip_serializing_if = "is_no_offset")]
     pub unheard_from: Offset,
-    /// What it was made of, where it is a branch. Level 10.
+    /// The source topic and branch point, if this topic is a branch (a fork of another topic).
+    /// Needs format level 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub branch_of: Option<Branch>,
-    /// The trees of which no task starts here. Level 13.
+    /// The cancelled task trees, whose tasks are no longer started on this topic. Needs format
+    /// level 13.
     #[serde(default, skip_serializing_if = "Tombstones::is_empty")]
     pub cancelled: Tombstones,
-    /// The number of the next subscription.
+    /// The ID that the next new subscription will get.
     pub(crate) next_subscription: SubscriptionId,
 }
 
@@ -96,15 +100,18 @@ fn is_no_offset(offset: &Offset) -> bool {
     *offset == no_offset()
 }
 
-/// A failover that is under way.
+/// A failover of a topic that has started but not yet completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Failover {
-    /// The broker that takes the topic.
+    /// The broker that takes over the topic.
+    #[serde(rename = "heir")]
     pub heir: NodeId,
-    /// Tells it from every other failover of this topic from this owner.
+    /// A number that distinguishes this failover from all others of the same topic from the same
+    /// owner.
     pub attempt: u64,
-    /// Whether a person has accepted that the topic goes on without what only its owner's disk has.
+    /// Whether an operator has accepted losing the messages that exist only on the current owner's
+    /// disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_loss: bool,
 }
@@ -141,14 +148,15 @@ impl Topic {
         }
     }
 
-    /// What an acknowledged publish survives: what was set for the topic, else the intent's choice,
-    /// else `os_cache_flush`.
+    /// Returns the topic's effective WAL sync mode: its override, else its intent's default, else
+    /// `os_cache_flush`.
     pub fn wal_sync_mode(&self) -> WalSyncMode {
         let intent = || self.settings.as_ref().map(|settings| settings.wal_sync_mode);
         self.overrides.wal_sync_mode.or_else(intent).unwrap_or(WalSyncMode::OsCacheFlush)
     }
 
-    /// The level that an acknowledgement waits for: what was set for the topic, else the intent's choice.
+    /// Returns the persistence level that a publish must reach before it is acknowledged: the
+    /// topic's override, else its intent's default.
     pub fn persistence(&self) -> Persistence {
         let kept = match self.delivery {
             Delivery::NonReliable => return Persistence::None,
@@ -158,7 +166,7 @@ impl Topic {
         self.overrides.persistence.or(intent).unwrap_or(kept)
     }
 
-    /// From now on it has this level, whoever chose another one.
+    /// Sets the persistence level in the topic's intent settings and clears any override of it.
     pub(crate) fn set_persistence(&mut self, level: Persistence) {
         self.overrides.persistence = None;
         if let Some(settings) = &mut self.settings {
@@ -166,8 +174,8 @@ impl Topic {
         }
     }
 
-    /// The policy that a new subscription gets: one that was set ahead, else the intent's, else
-    /// the fallback; `None` where delivery is `NonReliable`.
+    /// Returns the failure policy for a new subscription: one set in advance for that name, else
+    /// the intent's, else the default. Returns `None` for `NonReliable` topics.
     pub fn inherited_policy(
         &self,
         topic: &TopicName,
@@ -177,8 +185,8 @@ impl Topic {
         Some(self.policies_ahead.get(subscription).cloned().unwrap_or(own))
     }
 
-    /// The policy of its subscriptions where nobody sets another: the intent's, else the fallback;
-    /// `None` where delivery is `NonReliable`.
+    /// Returns the default failure policy of the topic's subscriptions: the intent's, else the
+    /// built-in default. Returns `None` for `NonReliable` topics.
     pub fn own_policy(&self, topic: &TopicName) -> Option<FailurePolicy> {
         let policy = match &self.settings {
             _ if self.delivery == Delivery::NonReliable => None,
@@ -191,14 +199,15 @@ impl Topic {
         })
     }
 
-    /// Where the dead letters of `topic` go unless a subscription sends them elsewhere: what was set
-    /// for the topic, else the intent's choice.
+    /// Returns the topic's default dead-letter topic: its override, else its intent's default. A
+    /// subscription's failure policy may name a different one.
     pub fn dead_letter_topic(&self, topic: &TopicName) -> Option<TopicName> {
         let intent = || self.settings.as_ref()?.dead_letter_topic(topic);
         self.overrides.dead_letter_topic.clone().or_else(intent)
     }
 
-    /// The policy of `subscription` as it is, or as it was set ahead.
+    /// Returns the failure policy of `subscription`, or the policy set in advance if the
+    /// subscription does not exist yet.
     pub fn failure_policy(&self, subscription: &SubscriptionName) -> Option<&FailurePolicy> {
         match self.subscriptions.get(subscription) {
             Some(existing) => existing.failure_policy.as_ref(),
@@ -206,7 +215,8 @@ impl Topic {
         }
     }
 
-    /// Whether attaching this consumer would change nothing, so that nobody need be asked.
+    /// Returns whether this consumer is already recorded with the same subscription type and key
+    /// filters, so that attaching it needs no catalog change.
     pub fn knows_consumer(
         &self,
         subscription: &SubscriptionName,
@@ -223,7 +233,7 @@ impl Topic {
         })
     }
 
-    /// Subject and validation, as one value.
+    /// Returns the topic's schema subject and validation settings.
     pub fn schema_config(&self) -> SchemaConfig {
         SchemaConfig {
             subject: self.schema_subject.clone(),
@@ -232,7 +242,8 @@ impl Topic {
         }
     }
 
-    /// Sets subject and validation, and remembers who did; whether that changed anything.
+    /// Sets the topic's schema subject and validation settings, and records the change in its
+    /// history. Returns whether anything changed.
     pub(crate) fn set_schema_config(&mut self, to: SchemaConfig, at: WallMs, by: &str) -> bool {
         let from = self.schema_config();
         if from == to {
@@ -246,8 +257,8 @@ impl Topic {
         true
     }
 
-    /// Makes a subscription that begins at `start`; it inherits its failure policy. Below level 5
-    /// nobody knew who had set a policy.
+    /// Creates a subscription that starts at offset `start` and inherits its failure policy.
+    /// Whether the policy was set manually is recorded only from format level 5.
     pub(crate) fn subscribe(
         &mut self,
         topic: &TopicName,
@@ -271,19 +282,20 @@ impl Topic {
         Ok(())
     }
 
-    /// The number for a new subscription.
+    /// Allocates the ID for a new subscription.
     fn take_subscription_id(&mut self) -> Result<SubscriptionId, Fault> {
         let id = self.next_subscription;
         self.next_subscription = SubscriptionId(id.0.checked_add(1).ok_or_else(|| {
-            Fault::new(FaultKind::Exhausted, "all subscription numbers of the topic have been used")
+            Fault::new(FaultKind::Exhausted, "all subscription IDs of the topic have been used")
         })?);
         Ok(id)
     }
 }
 
 impl Catalog {
-    /// The topic that keeps the dead letters that are meant by `name`: itself if it keeps some of another, else
-    /// the one to which its own go, of `subscription` where that sends them elsewhere.
+    /// Resolves `name` to the topic that holds its dead letters. Returns `name` itself if it is a
+    /// dead-letter topic or has none. Otherwise returns the dead-letter topic of `subscription`, or
+    /// else the topic's default one.
     pub fn letters_of(
         &self,
         name: &TopicName,
@@ -314,27 +326,28 @@ impl Catalog {
     }
 }
 
-/// What a branch shares with the topic that it was made of.
+/// The point at which a branch was forked from its source topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Branch {
-    /// The name that the topic had then.
+    /// The source topic's name when the branch was created.
     pub source: TopicName,
-    /// Its number.
+    /// The source topic's ID.
     pub id: TopicId,
-    /// One past the last offset that they share.
+    /// One past the last offset that the branch shares with its source.
     pub end: Offset,
 }
 
-/// How a topic validates, and who said so.
+/// A topic's schema validation settings and the history of changes to them.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicSchema {
-    /// What becomes of a message that does not fit.
+    /// What the broker does with a message that does not match the schema.
     pub validation_policy: ValidationPolicy,
-    /// Whether payloads are decoded and checked, not only their schema ids.
+    /// Whether payloads are decoded and validated, rather than only their schema IDs checked.
     pub enable_payload_validation: bool,
-    /// Who changed the subject or this, the latest [`HISTORY_LEN_MAX`](super::HISTORY_LEN_MAX) of it.
+    /// The latest [`HISTORY_LEN_MAX`](super::HISTORY_LEN_MAX) changes to the topic's schema subject
+    /// and validation settings.
     pub history: Vec<TopicSchemaRecord>,
 }
 
@@ -344,55 +357,55 @@ impl TopicSchema {
     }
 }
 
-/// The document at `/topics/{ns}/{topic}/schema_config`.
+/// A topic's schema subject and validation settings. Shown as the catalog document
+/// `/topics/{ns}/{topic}/schema_config`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchemaConfig {
-    /// The subject that messages belong to.
+    /// The schema subject that messages are validated against.
     pub subject: Option<String>,
-    /// What becomes of a message that does not fit.
+    /// What the broker does with a message that does not match the schema.
     pub validation_policy: ValidationPolicy,
-    /// Whether payloads are decoded and checked, not only their schema ids.
+    /// Whether payloads are decoded and validated, rather than only their schema IDs checked.
     pub enable_payload_validation: bool,
 }
 
-/// One line of a topic's schema history.
+/// One change to a topic's schema settings, as recorded in its history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicSchemaRecord {
-    /// When.
     pub at: WallMs,
-    /// Who, as far as the broker knows.
+    /// The caller that made the change, as identified by the broker.
     pub by: String,
-    /// What it was.
     pub from: SchemaConfig,
-    /// What it is.
     pub to: SchemaConfig,
 }
 
-/// A subscription of a topic.
+/// The catalog's record of a subscription on a topic.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Subscription {
-    /// Its number within the topic, never given to another.
+    /// The subscription's ID, which is never reused within its topic.
     pub id: SubscriptionId,
-    /// Who receives a message.
+    /// How messages are distributed among the subscription's consumers.
     pub kind: SubscriptionType,
-    /// Where it began: the first offset it is to see.
+    /// The offset at which the subscription started.
     pub start: Offset,
-    /// When it was made.
     pub created_at: WallMs,
-    /// What it does with failures; `None` where nothing can fail.
+    /// The retry and dead-letter policy; `None` on `NonReliable` topics, which never redeliver.
     pub failure_policy: Option<FailurePolicy>,
-    /// Whether a person has set that, so that no manifest's other intent changes it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether an operator set the failure policy explicitly. If so, a manifest that changes the
+    /// topic's intent leaves the policy alone.
+    #[serde(rename = "policy_by_hand", default, skip_serializing_if = "std::ops::Not::not")]
     pub policy_by_hand: bool,
-    /// How many unsettled deliveries it may have; `None` for the broker's default.
+    /// Maximum number of in-flight (delivered but unacknowledged) messages; `None` selects the
+    /// broker's default.
     pub max_unacked_messages: Option<u32>,
-    /// The consumers that attached, the latest [`CONSUMERS_MAX`] of them.
+    /// The [`CONSUMERS_MAX`] consumers that attached most recently.
     pub consumers: Map<ConsumerName, Consumer>,
 }
 
 impl Subscription {
-    /// Remembers a consumer. Where that is one too many, the one that attached longest ago goes.
+    /// Records a consumer, evicting the one that attached longest ago if the subscription has
+    /// reached [`CONSUMERS_MAX`].
     pub(crate) fn remember(&mut self, name: ConsumerName, consumer: Consumer) {
         if !self.consumers.contains_key(&name) && self.consumers.size() >= CONSUMERS_MAX {
             let oldest = self.consumers.iter().min_by_key(|(_, known)| known.attached_at);
@@ -403,12 +416,12 @@ impl Subscription {
     }
 }
 
-/// A consumer that attached to a subscription at some time.
+/// The record of a consumer that has attached to a subscription. It may no longer be connected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Consumer {
-    /// Which keys it wants; none means all.
+    /// The routing key filters of the consumer; empty means all keys.
     pub key_filters: Vec<String>,
-    /// When it attached first, or with other filters.
+    /// When the consumer first attached, or last attached with different key filters.
     pub attached_at: WallMs,
 }

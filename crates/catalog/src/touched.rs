@@ -1,26 +1,25 @@
-//! Which topics have changed lately, so that who follows the catalog need not look at all of them.
+//! Tracks recently changed topics, so that a broker that follows the catalog need not compare all
+//! topics after each command. This is kept in memory only, and is ignored when catalogs are
+//! compared for equality.
 //!
-//! Kept in memory alone. It is no part of what a catalog says: two that say the same are equal,
-//! whatever led there.
-//!
-//! Law: a topic that is not among those touched is the same in both catalogs.
+//! Invariant: a topic that is not listed as changed between two catalogs is identical in both.
 
 use danube_core::ids::TopicId;
 use std::sync::Arc;
 
-/// Changes of topics in one list. Who is behind by more compares all topics, which so many changes
-/// are worth.
+/// Number of topic changes per list; two lists are kept. A reader that is further behind compares
+/// all topics instead, a cost that this many changes amortize.
 const LIST_LEN_MAX: usize = 1_024;
 
-/// The topics that were made, changed or deleted lately, newest first.
+/// The IDs of recently created, changed or deleted topics, newest first.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Touched {
-    /// The same in all catalogs that came from one another.
+    /// A token shared by all catalogs that descend from the same initial value or decoded snapshot.
     origin: Arc<()>,
-    /// How often a topic was touched since then.
+    /// Total number of topic changes since the catalog was created or decoded.
     count: u64,
     newest: rpds::ListSync<TopicId>,
-    /// A full list, from before the newest began.
+    /// The previous full list of changes, which precede those in `newest`.
     older: rpds::ListSync<TopicId>,
 }
 
@@ -33,7 +32,8 @@ impl Touched {
         self.count += 1;
     }
 
-    /// Those touched since this was `before`; `None` when that is not known any more.
+    /// Returns the topics changed since the earlier state `before`, or `None` if the retained
+    /// history does not reach back to it.
     pub(super) fn since(&self, before: &Touched) -> Option<impl Iterator<Item = TopicId>> {
         let count = self.count.checked_sub(before.count)?;
         let count = usize::try_from(count).ok()?;

@@ -1,54 +1,55 @@
-//! What was set for the log on each broker's own disk, by the names of the official product.
-//!
-//! Law: nothing here deletes a message. That is left to the retention of its topic.
+//! Cluster-wide settings for each broker's local log, named as in the upstream Danube project. They
+//! never delete messages: only a topic's retention policy does that.
 
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 
 const YEAR_HOURS: u64 = 365 * 24;
 
-/// What was set. Where nothing is, a broker's own configuration holds.
+/// Cluster-wide settings for each broker's local log. An unset value falls back to the broker's own
+/// configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Wal {
-    /// Files that the shared store has leave the disk once their newest message is so old.
+    /// Local log files that are already in remote storage are removed from disk once their newest
+    /// message reaches this age.
     pub retention_time_minutes: Option<u64>,
-    /// And the oldest of them, until so many MiB are left.
+    /// The oldest local log files that are already in remote storage are removed from disk until
+    /// this many MiB remain.
     pub retention_size_mb: Option<u64>,
-    /// How often ages are looked at.
+    /// How often the age of local log files is checked.
     pub check_interval_minutes: Option<u64>,
     /// Size at which a journal file is closed.
     pub rotate_max_bytes: Option<u64>,
-    /// Age at which it is.
+    /// Age at which a journal file is closed.
     pub rotate_max_hours: Option<u64>,
-    /// Longest time that what was acknowledged before a sync stays without one.
+    /// Maximum time that a write may stay without an fsync after it was acknowledged.
     pub flush_interval_ms: Option<u64>,
-    /// Bytes of that at which a sync begins earlier.
+    /// Number of unsynced bytes that triggers an fsync before `flush_interval_ms` has passed.
     pub flush_max_batch_bytes: Option<u64>,
 }
 
 impl Wal {
-    /// Whether nothing was set.
     pub(crate) fn is_default(&self) -> bool {
         *self == Wal::default()
     }
 
-    /// Whether it can be so.
+    /// Checks that every local log setting is within its allowed range.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         let ranges = [
             ("retention_time_minutes", self.retention_time_minutes, 1, 100 * YEAR_HOURS * 60),
             ("retention_size_mb", self.retention_size_mb, 1, 1 << 40),
             ("check_interval_minutes", self.check_interval_minutes, 1, 24 * 60),
-            // Each file is reserved in full, and a restart reads the newest ones.
+            // Each file is preallocated in full, and a restart reads the newest files.
             ("rotate_max_bytes", self.rotate_max_bytes, 1 << 20, 1 << 30),
             ("rotate_max_hours", self.rotate_max_hours, 1, YEAR_HOURS),
             ("flush_interval_ms", self.flush_interval_ms, 1, 60_000),
-            // So much is kept in memory until it is durable.
+            // This many bytes are kept in memory until they are durable.
             ("flush_max_batch_bytes", self.flush_max_batch_bytes, 4 << 10, 256 << 20),
         ];
         ranges.into_iter().try_for_each(|(name, given, least, most)| match given {
             Some(given) if !(least..=most).contains(&given) => Err(Fault::invalid(format!(
-                "{name} of the log cannot be {given}; give {least} to {most}, or 0 to take it back"
+                "log setting {name} cannot be {given}; give {least} to {most}, or 0 to reset it"
             ))),
             _ => Ok(()),
         })

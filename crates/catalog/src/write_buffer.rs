@@ -1,73 +1,76 @@
-//! A write buffer: where what was published is beside the broker's disk until the shared store has it.
+//! The configuration of the write buffer: Valkey servers that hold a second copy of published
+//! messages until they reach remote storage.
 //!
-//! Law: what opens it is shown to nobody who reads documents, and is not in the shared store.
+//! Invariant: the write buffer's credentials never appear in catalog documents and are never
+//! uploaded to remote storage.
 
 use danube_core::fault::Fault;
 use danube_core::secret::redact_url;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Most servers, and the longest name of one, in bytes.
+/// Maximum number of write buffer endpoints.
 const ENDPOINTS_MAX: usize = 16;
 const ENDPOINT_LEN_MAX: usize = 1024;
-/// Longest time that a publish may wait for replicas, in milliseconds.
+/// Maximum time that a publish may wait for the write buffer's replicas, in milliseconds.
 const WAIT_MS_MAX: u64 = 10_000;
 
-/// What becomes of a publish that its replicas did not have in time.
+/// What happens to a publish when the write buffer's replicas do not confirm it in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnWaitTimeout {
-    /// It is refused.
+    /// The publish fails.
     Fail,
-    /// It is accepted as it is.
+    /// The publish is acknowledged without the replicas' confirmation.
     Ack,
 }
 
 impl OnWaitTimeout {
-    /// Reads its name.
+    /// Parses `fail` or `ack`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with the names that there are.
+    /// [`Invalid`](crate::FaultKind::Invalid), listing the valid names.
     pub fn parse(text: &str) -> Result<OnWaitTimeout, Fault> {
         match text {
             "fail" => Ok(OnWaitTimeout::Fail),
             "ack" => Ok(OnWaitTimeout::Ack),
             other => Err(Fault::invalid(format!(
-                "`{}` does not say what becomes of a publish; there are fail and ack",
+                "unknown action `{}` for a write buffer wait timeout; expected fail or ack",
                 other.escape_debug()
             ))),
         }
     }
 }
 
-/// A write buffer, as the brokers use it.
+/// The configuration that brokers use to connect to the write buffer (Valkey).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WriteBuffer {
-    /// Its servers.
+    /// The `redis://` or `rediss://` URLs of the write buffer's servers.
     pub endpoints: Vec<String>,
-    /// `ha`, `dev` or `custom`.
+    /// The preset that these settings came from: `ha`, `dev` or `custom`.
     pub profile: String,
-    /// How many replicas must have a publish before it is answered.
+    /// Number of write buffer replicas that must confirm a publish before it is acknowledged.
     pub wait_replicas: u32,
-    /// How long they may take, in milliseconds.
+    /// How long to wait for the replicas' confirmation, in milliseconds.
     pub wait_timeout_ms: u64,
-    /// What becomes of a publish that they did not have by then.
+    /// What happens to a publish that the replicas do not confirm in time.
     pub on_wait_timeout: OnWaitTimeout,
 }
 
 impl WriteBuffer {
-    /// One of a profile of the official product; without one it is `custom`, which asks for as much as `ha`.
+    /// Creates a write buffer configuration from a profile of the upstream Danube project, `ha` or
+    /// `dev`. Without a profile the name is `custom` and the values are those of `ha`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with the profiles that there are.
+    /// [`Invalid`](crate::FaultKind::Invalid), listing the valid profiles.
     pub fn of_profile(endpoints: Vec<String>, profile: Option<&str>) -> Result<WriteBuffer, Fault> {
         let (wait_replicas, wait_timeout_ms, on_wait_timeout) = match profile {
             Some("ha") | None => (1, 100, OnWaitTimeout::Fail),
             Some("dev") => (0, 50, OnWaitTimeout::Ack),
             Some(other) => {
                 return Err(Fault::invalid(format!(
-                    "`{}` is no profile of a write buffer; there are ha and dev",
+                    "unknown write buffer profile `{}`; expected ha or dev",
                     other.escape_debug()
                 )));
             }
@@ -76,7 +79,7 @@ impl WriteBuffer {
         Ok(WriteBuffer { endpoints, profile, wait_replicas, wait_timeout_ms, on_wait_timeout })
     }
 
-    /// The same without names and passwords.
+    /// Returns a copy with user names and passwords removed from the endpoint URLs.
     #[must_use]
     pub fn shown(&self) -> WriteBuffer {
         let bare = |endpoint: &String| match (endpoint.split_once("://"), endpoint.rsplit_once('@'))
@@ -87,8 +90,9 @@ impl WriteBuffer {
         WriteBuffer { endpoints: self.endpoints.iter().map(bare).collect(), ..self.clone() }
     }
 
-    /// Returns [`shown`](Self::shown) with the queries of its endpoints redacted too. Output uses
-    /// this one; `shown` cannot change, because manifests store its result.
+    /// Returns [`without_credentials`](Self::without_credentials) with the query strings of the
+    /// endpoint URLs also redacted. Use this for output. The other method cannot do this itself,
+    /// because its result is stored with applied manifests.
     #[must_use]
     pub fn redacted(&self) -> WriteBuffer {
         let shown = self.shown();
@@ -98,7 +102,7 @@ impl WriteBuffer {
         }
     }
 
-    /// Refuses what no buffer has.
+    /// Validates the write buffer's endpoints and wait timeout.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         let is_url = |text: &String| {
             ["redis://", "rediss://"].iter().any(|scheme| text.starts_with(scheme))
@@ -109,12 +113,13 @@ impl WriteBuffer {
             || !self.endpoints.iter().all(is_url)
         {
             return Err(Fault::invalid(format!(
-                "a write buffer has 1 to {ENDPOINTS_MAX} endpoints such as redis://buffer.example:6379, or rediss:// with TLS"
+                "a write buffer needs 1 to {ENDPOINTS_MAX} endpoints such as \
+                 redis://buffer.example:6379, or rediss:// with TLS"
             )));
         }
         if !(1..=WAIT_MS_MAX).contains(&self.wait_timeout_ms) {
             return Err(Fault::invalid(format!(
-                "a publish cannot wait for `{}` ms; give 1 to {WAIT_MS_MAX}",
+                "write buffer wait timeout of `{}` ms is out of range; give 1 to {WAIT_MS_MAX}",
                 self.wait_timeout_ms
             )));
         }
@@ -122,7 +127,7 @@ impl WriteBuffer {
     }
 }
 
-/// Without names and passwords.
+/// Redacts the credentials in the endpoint URLs.
 impl fmt::Debug for WriteBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let WriteBuffer { endpoints, profile, .. } = self.redacted();

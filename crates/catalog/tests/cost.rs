@@ -1,4 +1,5 @@
-//! What manifests cost, counted in allocated bytes: linear to apply, and bounded to refuse.
+//! Measures the bytes that manifests allocate: applying one must cost linear memory, and rejecting
+//! one a bounded amount.
 
 use danube_catalog::Catalog;
 use danube_catalog::change::{APPLY_STEPS_MAX, ApplySteps, Command, Outcome, StepResult};
@@ -12,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 #[global_allocator]
 static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// The counters are those of the process, so the tests take turns.
+/// Serializes the tests, because the allocation counters are process-wide.
 static TURN: Mutex<()> = Mutex::new(());
 
 fn allocated_by(work: impl FnOnce()) -> usize {
@@ -49,8 +50,8 @@ fn apply(catalog: &mut Catalog, text: &str) {
     }
 }
 
-/// Manifests of each kind of object. `<...>` is repeated, with `#` as its number; `$` is 1 when
-/// the objects are created and 2 when they are updated.
+/// A manifest template for each kind of object. `<...>` is repeated, with `#` replaced by the
+/// repetition's index; `$` is 1 when the objects are created and 2 when they are updated.
 const KINDS: [&str; 9] = [
     "namespaces: [<{name: n#, policies: {max_publish_rate: $}},>]",
     "schemas: [<{subject: s#, type: string},>]\ntopics: [<{name: t#, schema: {subject: s#}},>]",
@@ -101,7 +102,7 @@ fn refusing_a_manifest_costs_no_more_as_it_grows() {
     for (open, close, problems, mib_max) in [
         ("topics: [", "]", 100, 32),
         ("{\"topics\": [", "]}", 100, 32),
-        // The parser buffers this one, which could be a key.
+        // The YAML parser buffers this input, because it could be a mapping key.
         ("topics: [[", "]]", 1, 200),
     ] {
         let text = format!("{open}{}{close}", "a,".repeat(2 << 20));

@@ -1,7 +1,5 @@
-//! Keeps limits that were set with a wider [`Authority`] in force against a narrower one.
-//!
-//! A request to raise or remove such a limit is refused. Deleting and recreating its topic or
-//! namespace, branching, and creating a topic past its template do not shed it either.
+//! Rejects requests that would raise or remove a limit that was set with a wider [`Authority`] than
+//! the requester's.
 
 use crate::change::Change;
 use crate::limits::{Authority, Limit, Limits, ScopedLimit, exceeds};
@@ -11,10 +9,12 @@ use danube_core::fault::{Fault, FaultKind};
 use danube_core::name::{SubscriptionName, TopicName};
 
 impl Catalog {
-    /// Checks that `change`, requested with `authority`, lifts no limit of a wider authority.
+    /// Checks that `change` does not raise or remove a limit that was set by an administrator with
+    /// a wider scope than the requester's `authority`.
     ///
     /// # Errors
-    /// `Denied` with the ceiling; `Exhausted` for a subscription too many.
+    /// `Denied`, naming the highest allowed value; `Exhausted` if a new subscription would exceed
+    /// the topic's limit.
     pub fn check_ceilings(
         &self,
         change: &Change,
@@ -69,7 +69,8 @@ impl Catalog {
         }
     }
 
-    /// Checks that `max_subscriptions_per_topic` leaves room for `subscription` on every partition.
+    /// Checks that creating `subscription` would not exceed `max_subscriptions_per_topic` on any
+    /// partition.
     ///
     /// # Errors
     /// `Exhausted`, naming the limit.
@@ -110,7 +111,8 @@ fn requested(
 }
 
 impl LimitRequest {
-    /// Refuses a value above `ceiling`, and unsetting where only a wider authority has set a value.
+    /// Rejects a value above `ceiling`, and rejects unsetting a limit that only a wider-scoped
+    /// administrator has set.
     fn check(
         &self,
         object: &ObjectKey,

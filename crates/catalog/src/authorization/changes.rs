@@ -1,7 +1,6 @@
-//! What a change requires of its requester beyond the permission of the call that carries it.
-//!
-//! The requirements follow from the change, so they are the same for a command, a manifest and
-//! any other route to it.
+//! Computes the permissions that a catalog change requires in addition to that of the RPC that
+//! carries it. They are derived from the change itself, so they are the same whether it comes from
+//! a command, a manifest or any other route.
 
 use crate::access::Permission::{ManageNamespace, ManageTopic, Produce, ReadPayload};
 use crate::change::Change;
@@ -11,10 +10,11 @@ use crate::{Catalog, Topic};
 use danube_core::name::TopicName;
 
 impl Catalog {
-    /// Returns what the requester of `change` needs besides the permission of the call.
+    /// Returns the permissions that the requester of `change` needs in addition to the permission
+    /// for the RPC.
     ///
-    /// A change that copies payloads, now or later, needs `ReadPayload` on their source and
-    /// `Produce` on their target.
+    /// A change that copies payloads, now or later, needs `ReadPayload` on the source topic and
+    /// `Produce` on the target topic.
     pub fn requirements(&self, change: &Change) -> Vec<Requirement> {
         let mut required = Vec::new();
         let mut dead_letters = |source: &TopicName, target: Option<&TopicName>, is_set: bool| {
@@ -65,8 +65,8 @@ impl Catalog {
         required
     }
 
-    /// Returns the widest scope in which `who` holds the permission for `change`. Changes that
-    /// concern no limit have the default.
+    /// Returns the widest scope (cluster, namespace or topic) in which the principal holds the
+    /// permission for `change`. Changes that affect no limit get the default, `Cluster`.
     pub fn authority(&self, who: &Principal, change: &Change) -> Authority {
         let (permission, namespace) = match change {
             Change::SetNamespacePolicies(change) => (ManageNamespace, change.namespace.clone()),
@@ -87,7 +87,8 @@ impl Catalog {
         }
     }
 
-    /// Returns whether the dead letters of `source` go to `target` without a further setting.
+    /// Returns whether `target` is already the dead-letter topic of `source`, by default name or by
+    /// a topic override.
     fn is_own_dlq(&self, source: &TopicName, target: &TopicName) -> bool {
         source.dead_letter().is_ok_and(|own| own == *target)
             || self.holds_for_partitions(source, |topic| {

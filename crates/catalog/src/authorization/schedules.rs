@@ -6,8 +6,8 @@ use crate::security::Target;
 use danube_core::name::{PrincipalName, TopicName};
 
 impl Catalog {
-    /// Returns why the schedule `name` of `topic` may not fire, or `None` if it may. A schedule
-    /// without a recorded creator always may.
+    /// Returns the reason why the schedule `name` of `topic` is suspended, or `None` if it may
+    /// publish. A schedule without a recorded creator is never suspended.
     pub fn schedule_suspension(
         &self,
         topic: &TopicName,

@@ -1,21 +1,22 @@
-//! Which namespaces and schema subjects a principal may learn of.
+//! Decides which namespaces and schema subjects are visible to a principal.
 
 use crate::security::{Principal, Scope, Target};
 use crate::{Catalog, Topic};
 use danube_core::name::{NamespaceName, TopicName};
 
 impl Catalog {
-    /// Returns whether a binding of `who` covers `namespace` or may cover a topic in it.
+    /// Returns whether the principal has a role binding that covers `namespace` or could cover a
+    /// topic in it.
     pub fn may_see_namespace(&self, who: &Principal, namespace: &NamespaceName) -> bool {
         self.scopes(who)
             .any(|scope| namespace_of(scope).is_none_or(|covered| covered == *namespace))
     }
 
-    /// Returns whether `who` may read `subject` and attach it to a topic.
+    /// Returns whether the principal may read the schema `subject` and attach it to a topic.
     ///
-    /// Subjects belong to no namespace. A binding on the cluster reaches all of them. A narrower
-    /// binding reaches those that its topics use, have used or would get from a template, and
-    /// those of the topics whose dead letters it covers.
+    /// Subjects belong to no namespace. A cluster-wide binding grants access to all subjects. A
+    /// narrower binding grants access to the subjects that its topics use, have used or would get
+    /// from a template, and to the subjects of topics whose dead-letter topics it covers.
     pub fn may_use_subject(&self, who: &Principal, subject: &str) -> bool {
         self.scopes(who).any(|scope| self.reaches_subject(scope, subject))
     }
@@ -58,7 +59,7 @@ impl Catalog {
     }
 }
 
-/// Returns the one namespace that `scope` is confined to.
+/// Returns the namespace that `scope` is confined to, or `None` if it spans namespaces.
 fn namespace_of(scope: &Scope) -> Option<NamespaceName> {
     match scope {
         Scope::Cluster => None,

@@ -1,34 +1,33 @@
-//! When topics move by themselves.
-//!
-//! Law: nothing moves for a moment's noise, for a gain that nobody would notice, or back to where it has just come from.
+//! Decides when to rebalance topics automatically. Repeated checks, a minimum gain and cooldowns
+//! keep topics from moving on a short spike, for a negligible gain, or straight back.
 
 use super::{Move, Scales};
 use danube_core::ids::{TopicId, WallMs};
 use std::collections::BTreeMap;
 
 const HOUR_S: u64 = 3_600;
-/// Checks in a row that must have found an imbalance.
+/// Number of consecutive checks that must find an imbalance before topics move.
 const CHECKS: u32 = 2;
-/// The part of the imbalance that a plan must take away.
+/// Minimum fraction of the imbalance that a rebalancing plan must remove.
 const GAIN: f64 = 0.05;
-/// Topics of one plan.
+/// Maximum number of topics in one rebalancing plan.
 const TOPICS_MAX: usize = 10_000;
 
-/// What the leader remembers of its decisions.
+/// The leader's in-memory state for automatic rebalancing: recent checks, moves and cooldowns.
 #[derive(Debug, Clone, Default)]
 pub struct Balancer {
     checked: Option<WallMs>,
-    /// Checks in a row that have found an imbalance.
+    /// Number of consecutive checks that have found an imbalance.
     uneven: u32,
-    /// When each move of the last hour was made, and the last one of all.
+    /// The time of each move in the last hour, for the hourly limit.
     moves: Vec<WallMs>,
     last_move: Option<WallMs>,
-    /// Topics that stay where they were moved to.
+    /// When each recently moved topic was moved, for the per-topic cooldown.
     moved: BTreeMap<TopicId, WallMs>,
 }
 
 impl Balancer {
-    /// What is to move now, with these loads.
+    /// Returns the topic moves to start now, given the current broker loads.
     pub fn decide(&mut self, mut scales: Scales<'_>, now: WallMs) -> Vec<Move> {
         let rules = scales.catalog.load_manager().rules();
         let is_within = |seconds: u64, at: WallMs| now.0.saturating_sub(at.0) / 1000 < seconds;

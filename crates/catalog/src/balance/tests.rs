@@ -1,11 +1,11 @@
-//! Days of a cluster, with a moved clock.
+//! Simulates days of automatic rebalancing with a fake clock.
 
 use super::*;
 use crate::change::{Change, Command, ConfigureLoadManager, CreateTopic, LEVEL, RegisterBroker};
 use crate::{BrokerAddresses, LoadManager, PROFILES, STRATEGIES};
 use danube_core::{Delivery, WallMs};
 
-/// Reports of an hour.
+/// Number of load reports per simulated hour.
 const HOUR: u32 = 120;
 
 struct Cluster {
@@ -15,7 +15,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three brokers with as many topics each; those of the first have the numbers 1, 4, 7 and so on.
+    /// Creates three brokers and spreads `topics` topics evenly; the first broker owns topic IDs 1,
+    /// 4, 7 and so on.
     fn new(topics: u32, set: LoadManager) -> Cluster {
         let mut it = Cluster { catalog: Catalog::default(), balancer: Balancer::default(), now: 0 };
         (7..=9).for_each(|node| it.join(node));
@@ -37,7 +38,7 @@ impl Cluster {
         self.take(node, RegisterBroker { at, level: LEVEL, drained: false });
     }
 
-    /// Its owner.
+    /// Creates a topic and returns the node ID of its owner.
     fn create(&mut self, at: u32) -> u64 {
         let name = TopicName::parse(&format!("/default/t{at}")).expect("well formed");
         let (partitions, intent, schema_subject, dead_letter_topic, implicit) = Default::default();
@@ -57,7 +58,7 @@ impl Cluster {
         self.catalog.topic(&name).expect("made").owner.0
     }
 
-    /// `cpu` says what a topic takes of its broker's processors, in percent.
+    /// Builds a load report for each broker. `cpu` gives each topic's CPU use in percent.
     fn reports(&self, cpu: impl Fn(&Topic) -> f64) -> BTreeMap<NodeId, Report> {
         let idle = Report { cpu: IDLE, ..Report::default() };
         let mut reports: BTreeMap<_, _> =
@@ -72,7 +73,7 @@ impl Cluster {
         reports
     }
 
-    /// Lets time pass; the topics that moved.
+    /// Simulates `reports` reporting intervals and returns the IDs of the topics that moved.
     fn run(&mut self, reports: u32, cpu: impl Fn(u64, &Topic) -> f64) -> Vec<u32> {
         let mut moved = Vec::new();
         for _ in 0..reports {
@@ -93,7 +94,7 @@ fn on() -> LoadManager {
     LoadManager { rebalance: Some(true), ..LoadManager::default() }
 }
 
-/// The first broker's first three topics are hot.
+/// Gives 25 % CPU use to the first broker's first three topics and none to the others.
 fn hot(_: u64, topic: &Topic) -> f64 {
     if [1, 4, 7].contains(&topic.id.0) { 25.0 } else { 0.0 }
 }
@@ -103,7 +104,7 @@ fn a_day_of_noise_moves_nothing() {
     for (strategy, profile) in STRATEGIES.into_iter().flat_map(|it| PROFILES.map(|of| (it, of))) {
         let (assignment_strategy, profile) = (Some(strategy.into()), Some(profile.into()));
         let mut cluster = Cluster::new(30, LoadManager { assignment_strategy, profile, ..on() });
-        // A whole broker has up to 20 % more or less to do.
+        // Each broker's load varies by up to 20 % in either direction.
         let noisy = |now: u64, topic: &Topic| {
             let chance =
                 (now * topic.owner.0).wrapping_pow(3).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;

@@ -1,20 +1,23 @@
-//! Who set a limit. A limit that was set with rights of a wider scope is a ceiling for
-//! administrators of a narrower one: they may tighten it, but not raise or remove it.
+//! Tracks the scope of the administrator who set each limit. A limit set with wider rights is a
+//! ceiling for administrators with narrower rights: they may tighten it, but not raise or remove
+//! it.
 
 use super::{Limit, Limits};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The widest scope in which the requester of a change holds the permission for it.
+/// The widest scope (topic, namespace or cluster) in which the requester of a change holds the
+/// permission for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Authority {
-    /// A binding on some topics.
+    /// The requester's role binding covers only some topics.
     Topic,
-    /// A binding on the namespace.
+    /// The requester's role binding covers the namespace.
     Namespace,
-    /// A binding on the cluster. Also super admins, manifests, brokers, every client of a broker
-    /// without authentication, and every command below format level 16.
+    /// The requester's role binding covers the cluster. This also applies to super admins,
+    /// manifests, brokers, every client of a broker without authentication, and every command below
+    /// format level 16.
     #[default]
     Cluster,
 }
@@ -25,7 +28,8 @@ impl Authority {
     }
 }
 
-/// The values that each authority has set for one limit of one namespace or topic.
+/// The values that cluster, namespace and topic administrators have each set for one limit of one
+/// namespace or topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ScopedLimit {
@@ -38,22 +42,24 @@ pub(crate) struct ScopedLimit {
 }
 
 impl ScopedLimit {
-    /// Returns the value of the narrowest authority that has set one.
+    /// Returns the limit's value from the narrowest administrator scope that has set one.
     pub(crate) fn value(self) -> Option<u32> {
         self.topic.or(self.namespace).or(self.cluster)
     }
 
-    /// Returns only what authorities wider than `authority` have set.
+    /// Returns a copy that keeps only the values set by administrator scopes wider than
+    /// `authority`.
     pub(crate) fn above(self, authority: Authority) -> ScopedLimit {
         self.with(authority, None)
     }
 
-    /// Returns whether a value is set, and only by authorities wider than `authority`.
+    /// Returns whether the limit is set, and only by administrator scopes wider than `authority`.
     pub(crate) fn is_only_set_above(self, authority: Authority) -> bool {
         self.value().is_some() && self == self.above(authority)
     }
 
-    /// Replaces the value of `authority`, and drops those of narrower ones.
+    /// Returns a copy with the value for the scope `authority` replaced, and the values of narrower
+    /// scopes cleared.
     pub(crate) fn with(self, authority: Authority, value: Option<u32>) -> ScopedLimit {
         match authority {
             Authority::Cluster => ScopedLimit { cluster: value, namespace: None, topic: None },
@@ -63,8 +69,8 @@ impl ScopedLimit {
     }
 }
 
-/// The limits of a namespace or topic for which an authority narrower than the cluster has set a
-/// value. It accompanies a [`Limits`], which holds the latest value of every limit.
+/// The per-scope values of those limits of a namespace or topic that a namespace or topic
+/// administrator has set. It accompanies a [`Limits`], which holds the latest value of every limit.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ScopedLimits(BTreeMap<Limit, ScopedLimit>);
@@ -79,7 +85,7 @@ impl ScopedLimits {
         self.0.get(&limit).copied().unwrap_or_else(of_cluster)
     }
 
-    /// Changes one limit, here and in `limits`.
+    /// Changes one limit, updating both its per-scope values and its latest value in `limits`.
     pub(crate) fn update(
         &mut self,
         limits: &mut Limits,

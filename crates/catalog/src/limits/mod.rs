@@ -1,8 +1,8 @@
-//! Limits of a topic: their names, and a set of them as one layer has it.
+//! The limits that can be set on a topic, and sets of limit values. The names match the admin API
+//! and the configuration file; the broker enforces the limits.
 //!
-//! The names are those of the product's admin interface and of its configuration. Who enforces
-//! them is the broker. Law: 0 means no limit, and a limit that a set does not name is left to the
-//! layer below.
+//! A value of 0 means unlimited. A limit that is not set is inherited: a topic inherits from its
+//! namespace, and a namespace from the broker's defaults.
 
 mod authority;
 
@@ -13,27 +13,27 @@ use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Something that can be limited.
+/// A kind of limit on a topic's clients, rates or message size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Limit {
-    /// Producers on one topic partition.
+    /// Maximum number of producers on one topic partition.
     MaxProducersPerTopic,
-    /// Subscriptions of one topic partition.
+    /// Maximum number of subscriptions on one topic partition.
     MaxSubscriptionsPerTopic,
-    /// Consumers on one topic partition, over all subscriptions.
+    /// Maximum number of consumers on one topic partition, across all subscriptions.
     MaxConsumersPerTopic,
-    /// Consumers of one subscription.
+    /// Maximum number of consumers on one subscription.
     MaxConsumersPerSubscription,
-    /// Messages that one topic partition takes, per second.
+    /// Maximum messages per second published to one topic partition.
     MaxPublishRate,
-    /// Messages that one subscription hands out, per second.
+    /// Maximum messages per second delivered by one subscription.
     MaxSubscriptionDispatchRate,
-    /// Largest message, in bytes.
+    /// Maximum message size, in bytes.
     MaxMessageSize,
 }
 
-/// All of them, in the order of their numbers.
+/// Every [`Limit`], in discriminant order.
 pub const LIMITS: [Limit; 7] = [
     Limit::MaxProducersPerTopic,
     Limit::MaxSubscriptionsPerTopic,
@@ -45,7 +45,7 @@ pub const LIMITS: [Limit; 7] = [
 ];
 
 impl Limit {
-    /// The stored spelling.
+    /// Returns the limit's name as it is stored and shown.
     pub fn as_str(self) -> &'static str {
         match self {
             Limit::MaxProducersPerTopic => "max_producers_per_topic",
@@ -58,7 +58,7 @@ impl Limit {
         }
     }
 
-    /// What it counts, for people.
+    /// Returns the limit's unit for display; empty for plain counts.
     pub fn unit(self) -> &'static str {
         match self {
             Limit::MaxPublishRate | Limit::MaxSubscriptionDispatchRate => "messages per second",
@@ -67,15 +67,15 @@ impl Limit {
         }
     }
 
-    /// Parses a name; `-` equals `_`.
+    /// Parses a limit name, ignoring case and treating `-` as `_`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), listing the names.
+    /// [`Invalid`](crate::FaultKind::Invalid), listing the valid names.
     pub fn parse(text: &str) -> Result<Limit, Fault> {
         let wanted = text.to_ascii_lowercase().replace('-', "_");
         LIMITS.into_iter().find(|limit| limit.as_str() == wanted).ok_or_else(|| {
             Fault::invalid(format!(
-                "unknown limit `{}`; known are {}",
+                "unknown limit `{}`; expected one of {}",
                 text.escape_debug(),
                 LIMITS.map(Limit::as_str).join(", ")
             ))
@@ -83,18 +83,18 @@ impl Limit {
     }
 }
 
-/// The limits that one layer sets.
+/// The limit values set at one configuration layer: broker, namespace or topic.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Limits(BTreeMap<Limit, u32>);
 
 impl Limits {
-    /// What this layer says about `limit`; `None` when it leaves it to the layer below.
+    /// Returns the value set for `limit`, or `None` if it is inherited.
     pub fn get(&self, limit: Limit) -> Option<u32> {
         self.0.get(&limit).copied()
     }
 
-    /// Sets one; `None` leaves it to the layer below.
+    /// Sets the value of `limit`. `None` unsets it, so that it is inherited.
     pub fn set(&mut self, limit: Limit, value: Option<u32>) {
         match value {
             Some(value) => drop(self.0.insert(limit, value)),
@@ -102,24 +102,23 @@ impl Limits {
         }
     }
 
-    /// Those that are set, in the order of [`LIMITS`].
+    /// Returns the limits that are set, in the order of [`LIMITS`].
     pub fn iter(&self) -> impl Iterator<Item = (Limit, u32)> {
         self.0.iter().map(|(limit, value)| (*limit, *value))
     }
 
-    /// Whether none is set.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Checks that they can work.
+    /// Validates the limit values.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid) for a message size of 0, which would be none.
+    /// [`Invalid`](crate::FaultKind::Invalid) if the maximum message size is 0.
     pub fn check(&self) -> Result<(), Fault> {
         match self.get(Limit::MaxMessageSize) {
             Some(0) => Err(Fault::invalid(
-                "max_message_size is 0, so no message could be published; give bytes",
+                "max_message_size is 0, so no message could be published; give a size in bytes",
             )),
             _ => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! Who has which roles, and on what.
+//! Principals, scopes, and the role bindings that grant roles to a principal within a scope.
 
 use danube_core::fault::Fault;
 use danube_core::name::{BindingId, NamespaceName, PrincipalName, RoleName, TopicName};
@@ -8,21 +8,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What kind of caller a principal is.
+/// Whether a principal is a person or a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PrincipalKind {
-    /// A person.
     User,
-    /// A program.
     ServiceAccount,
 }
 
 impl PrincipalKind {
-    /// All kinds.
     pub const ALL: [PrincipalKind; 2] = [PrincipalKind::User, PrincipalKind::ServiceAccount];
 
-    /// Its name in tokens, commands and on the wire.
+    /// Returns the kind's name as used in tokens, commands and RPCs.
     pub fn as_str(self) -> &'static str {
         match self {
             PrincipalKind::User => "user",
@@ -30,40 +27,38 @@ impl PrincipalKind {
         }
     }
 
-    /// Reads its name.
+    /// Parses `user` or `service_account`. There is deliberately no kind for brokers, so that a
+    /// caller cannot claim to be one by name.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with the names that there are. Brokers are none of them:
-    /// nobody becomes one by a name.
+    /// [`Invalid`](crate::FaultKind::Invalid), listing the valid names.
     pub fn parse(text: &str) -> Result<PrincipalKind, Fault> {
         PrincipalKind::ALL.into_iter().find(|kind| kind.as_str() == text).ok_or_else(|| {
             Fault::invalid(format!(
-                "`{}` is no kind of principal; use `user` or `service_account`",
+                "unknown principal kind `{}`; use `user` or `service_account`",
                 text.escape_debug()
             ))
         })
     }
 }
 
-/// Who calls.
+/// The identity of a caller: a named user or service account.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Principal {
-    /// A person or a program.
     pub kind: PrincipalKind,
-    /// Its name.
     pub name: PrincipalName,
 }
 
 impl Principal {
-    /// Reads it as it is shown: `user:ann`.
+    /// Parses a principal in its display form, such as `user:ann`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with what to write instead.
+    /// [`Invalid`](crate::FaultKind::Invalid), describing the expected form.
     pub fn parse(text: &str) -> Result<Principal, Fault> {
         let (kind, name) = text.split_once(':').ok_or_else(|| {
             Fault::invalid(format!(
-                "`{}` does not say what it is; write `user:NAME` or `service_account:NAME`",
+                "principal `{}` has no kind; write `user:NAME` or `service_account:NAME`",
                 text.escape_debug()
             ))
         })?;
@@ -77,47 +72,47 @@ impl fmt::Display for Principal {
     }
 }
 
-/// Where a binding counts. The wider ones come first.
+/// The resources to which a role binding applies. Wider scopes sort first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Scope {
-    /// Everywhere.
+    /// Every resource in the cluster.
     Cluster,
-    /// In a namespace, and on all its topics.
+    /// One namespace and all its topics.
     Namespace(NamespaceName),
-    /// On the topics of a pattern, and their partitions.
+    /// The topics that match a pattern, and their partitions.
     Topic(TopicPattern),
 }
 
-/// What a call is about.
+/// The resource that a request acts on, for authorization.
 #[derive(Debug, Clone, Copy)]
 pub enum Target<'a> {
-    /// The whole cluster.
     Cluster,
-    /// A namespace.
     Namespace(&'a NamespaceName),
-    /// A topic, or a partition of one.
+    /// A topic or topic partition.
     Topic(&'a TopicName),
-    /// A subject of schemas. They belong to no namespace.
+    /// A schema subject. Subjects belong to no namespace.
     Subject(&'a SubjectName),
 }
 
-/// What a [`Target`] names, as people write it.
+/// An owned form of [`Target`] that can be parsed from user input: the cluster, a namespace or a
+/// topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
-    /// Nothing: the whole cluster.
+    /// The whole cluster, written as an empty string.
     Cluster,
-    /// `agents`.
+    /// A namespace, written like `agents`.
     Namespace(NamespaceName),
-    /// `/agents/tasks`.
+    /// A topic, written like `/agents/tasks`.
     Topic(TopicName),
 }
 
 impl Place {
-    /// Reads it.
+    /// Parses an empty string as the cluster, a single segment as a namespace, and a longer path as
+    /// a topic.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with what is wrong with the name.
+    /// [`Invalid`](crate::FaultKind::Invalid) if the namespace or topic name is malformed.
     pub fn parse(text: &str) -> Result<Place, Fault> {
         let bare = text.strip_prefix('/').unwrap_or(text);
         match (bare.is_empty(), bare.contains('/')) {
@@ -127,7 +122,7 @@ impl Place {
         }
     }
 
-    /// The same for the catalog.
+    /// Borrows this value as a [`Target`] for an authorization check.
     pub fn target(&self) -> Target<'_> {
         match self {
             Place::Cluster => Target::Cluster,
@@ -138,34 +133,35 @@ impl Place {
 }
 
 impl Scope {
-    /// Reads it as the wire has it: its kind, and what it is about.
+    /// Parses a scope from its API form: a kind (`cluster`, `namespace` or `topic`) and a resource
+    /// name.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with what to write instead.
+    /// [`Invalid`](crate::FaultKind::Invalid), describing the expected form.
     pub fn parse(kind: &str, resource: &str) -> Result<Scope, Fault> {
         match kind {
             "cluster" if resource.is_empty() => Ok(Scope::Cluster),
             "cluster" => Err(Fault::invalid(format!(
-                "scope `cluster` is everything and takes no resource, but has `{}`",
+                "scope `cluster` takes no resource, but `{}` was given",
                 resource.escape_debug()
             ))),
             "namespace" if resource.is_empty() => {
-                Err(Fault::invalid("scope `namespace` needs a resource: the name of one"))
+                Err(Fault::invalid("scope `namespace` needs a resource: the name of a namespace"))
             }
             "topic" if resource.is_empty() => Err(Fault::invalid(
-                "scope `topic` needs a resource: `/agents/tasks`, or `/agents/**` for all in a \
-                 namespace",
+                "scope `topic` needs a resource: `/agents/tasks`, or `/agents/**` for all \
+                 topics in a namespace",
             )),
             "namespace" => NamespaceName::parse(resource).map(Scope::Namespace),
             "topic" => TopicPattern::parse(resource).map(Scope::Topic),
             _ => Err(Fault::invalid(format!(
-                "`{}` is no scope; use `cluster`, `namespace` or `topic`",
+                "unknown scope `{}`; use `cluster`, `namespace` or `topic`",
                 kind.escape_debug()
             ))),
         }
     }
 
-    /// Its kind, as [`Scope::parse`] reads it.
+    /// Returns the scope's kind in the form that [`Scope::parse`] accepts.
     pub fn kind(&self) -> &'static str {
         match self {
             Scope::Cluster => "cluster",
@@ -174,7 +170,7 @@ impl Scope {
         }
     }
 
-    /// What it is about; empty for the cluster.
+    /// Returns the scope's namespace or topic pattern; empty for the cluster scope.
     pub fn resource(&self) -> &str {
         match self {
             Scope::Cluster => "",
@@ -183,7 +179,7 @@ impl Scope {
         }
     }
 
-    /// Whether what counts here counts for `target`.
+    /// Returns whether a role binding with this scope applies to `target`.
     pub fn covers(&self, target: Target<'_>) -> bool {
         match (self, target) {
             (Scope::Cluster, _) => true,
@@ -204,17 +200,14 @@ impl fmt::Display for Scope {
     }
 }
 
-/// Gives roles to somebody.
+/// A grant of roles to a principal within a scope.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Binding {
-    /// Its name, once for each scope.
+    /// The binding's name, unique within its scope.
     pub id: BindingId,
-    /// To whom.
     pub principal: Principal,
-    /// Which.
     pub roles: BTreeSet<RoleName>,
-    /// On what.
     pub scope: Scope,
 }
 
@@ -226,27 +219,25 @@ impl fmt::Display for Binding {
 }
 
 impl Binding {
-    /// What it is found by.
     pub fn key(&self) -> BindingKey {
         BindingKey { scope: self.scope.clone(), id: self.id.clone() }
     }
 }
 
-/// What a binding is found by.
+/// The unique key of a role binding: its scope and its ID within that scope.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BindingKey {
-    /// Where it counts.
     pub scope: Scope,
-    /// Its name there.
     pub id: BindingId,
 }
 
 impl BindingKey {
-    /// Reads it as it is shown: `cluster:ID`, `namespace:NAME:ID`, `topic:PATTERN:ID`.
+    /// Parses a binding key in its display form: `cluster:ID`, `namespace:NAME:ID` or
+    /// `topic:PATTERN:ID`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), with what is wrong.
+    /// [`Invalid`](crate::FaultKind::Invalid) if the scope or the ID is malformed.
     pub fn parse(text: &str) -> Result<BindingKey, Fault> {
         let (kind, rest) = text.split_once(':').unwrap_or((text, ""));
         let (resource, id) = match kind {

@@ -1,20 +1,20 @@
-//! The principal in whose name a schedule publishes.
+//! The principal on whose behalf a schedule publishes.
 
 use super::Principal;
 use danube_core::ids::WallMs;
 use danube_core::name::PrincipalName;
 use serde::{Deserialize, Serialize};
 
-/// Who set a schedule, as the token of that request said. The expiry of the token does not end
-/// the schedule, but its revocation does.
+/// The identity that created a schedule, taken from the request's token. The schedule keeps firing
+/// after the token expires, but stops if the token is revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Creator {
-    /// Whose bindings and quota apply.
+    /// The principal whose role bindings and quota apply to the schedule's messages.
     pub principal: Principal,
-    /// The name by which the token is revoked.
+    /// The token's subject, which is checked against revocations.
     pub subject: PrincipalName,
-    /// When the token was issued, if it said so.
+    /// When the token was issued, if the token carried that claim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued_at: Option<WallMs>,
 }

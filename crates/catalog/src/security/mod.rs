@@ -1,10 +1,11 @@
-//! Who may do what: roles, bindings, revoked subjects, and the decision that follows from them.
+//! Role-based access control: roles, bindings, token revocations and the authorization decision.
 //!
-//! A [`Role`] is a name for some permissions. A [`Binding`] gives roles to a [`Principal`]: on the whole
-//! cluster, on a namespace, or on the topics of a pattern. Which permission a call needs is in
-//! [`access`](crate::access); who a caller is has been found out before.
+//! A [`Role`] is a named set of permissions. A [`Binding`] grants roles to a [`Principal`] on the
+//! cluster, a namespace or a topic pattern. [`access`](crate::access) lists the permission that
+//! each RPC needs; authentication happens earlier, in the broker.
 //!
-//! Law: what no binding allows is denied, and no change takes away the last administrator.
+//! Invariant: anything that no binding allows is denied, and no change can remove the last cluster
+//! administrator.
 
 mod binding;
 mod creator;
@@ -26,30 +27,32 @@ use danube_core::ids::WallMs;
 use danube_core::name::{PrincipalName, RoleName, TopicName};
 use serde::{Deserialize, Serialize};
 
-/// Roles that somebody made.
+/// Maximum number of user-defined roles.
 pub const ROLES_MAX: usize = 1_000;
-/// Bindings in all.
+/// Maximum number of role bindings in the cluster.
 pub const BINDINGS_MAX: usize = 10_000;
-/// Roles of one binding.
+/// Maximum number of roles in one binding.
 pub const BINDING_ROLES_MAX: usize = 32;
-/// Subjects whose tokens are refused.
+/// Maximum number of revoked token subjects.
 pub const REVOKED_MAX: usize = 10_000;
 
-/// One requirement of a change.
+/// An access right that the requester of a catalog change must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Requirement {
-    /// A permission in a place.
+    /// A permission on the cluster, a namespace or a topic.
     Permission(Permission, Place),
     /// [Access](Catalog::may_use_subject) to a schema subject.
     Subject(String),
 }
 
-/// What somebody wants to do. Who may do something with a topic may do it with its dead letters, but for
-/// making some up.
+/// A permission and the resource on which a caller wants to use it. Every permission on a topic
+/// except `Produce` extends to its dead-letter topic, so dead letters can be read and managed but
+/// not forged.
 struct Wish<'a> {
     permission: Permission,
     target: Target<'a>,
-    /// Whose dead letters the topic has.
+    /// The source topic, if the target is a dead-letter topic that inherits this permission from
+    /// it.
     source: Option<TopicName>,
 }
 
@@ -71,25 +74,25 @@ impl<'a> Wish<'a> {
     }
 }
 
-/// The part of the catalog that says who may do what.
+/// The catalog's access control state: roles, bindings and revocations.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub(crate) struct Security {
     roles: Map<RoleName, Permissions>,
     bindings: Map<BindingKey, Binding>,
     revoked: Map<PrincipalName, WallMs>,
-    /// How often any of this changed.
+    /// Number of changes made to roles, bindings and revocations.
     changes: u64,
-    /// What each binding allows, by principal. This and the next two are derived from `roles` and
-    /// `bindings`, and are updated one binding at a time.
+    /// The permissions of each binding, indexed by principal. Like `role_uses` and
+    /// `administrators`, this is derived from `roles` and `bindings` and updated incrementally.
     grants: Index<Principal, BindingKey, Permissions>,
-    /// The bindings that give each role.
+    /// The bindings that grant each role.
     role_uses: Index<RoleName, BindingKey>,
-    /// The bindings that give `ManageCluster` on the cluster, and to whom.
+    /// The bindings that grant `ManageCluster` on the cluster, each with its principal's name.
     administrators: Map<BindingKey, PrincipalName>,
 }
 
-/// How it is kept.
+/// The serialized form of [`Security`], without the derived indexes.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored {
@@ -123,7 +126,7 @@ impl Security {
         self.changes == 0
     }
 
-    /// What `role` allows: one that the product brings, or one that somebody made.
+    /// Returns the permissions of a built-in or user-defined role.
     fn permissions_of(&self, role: &RoleName) -> Option<Permissions> {
         Role::built_in(role).or_else(|| self.roles.get(role).copied())
     }
@@ -133,7 +136,7 @@ impl Security {
         of_roles.fold(Permissions::default(), Permissions::or)
     }
 
-    /// Adds a binding and what is derived from it.
+    /// Adds a role binding and updates the derived indexes.
     fn insert_binding(&mut self, binding: &Binding) {
         let key = binding.key();
         self.bindings.insert_mut(key.clone(), binding.clone());
@@ -164,9 +167,10 @@ impl Catalog {
         self.security.grants.entries(who).map(|(key, _)| &key.scope)
     }
 
-    /// Whether a binding allows `who` to do what needs `permission` on `target`.
+    /// Returns whether a role binding grants the principal `permission` on `target`.
     pub fn allows(&self, who: &Principal, permission: Permission, target: Target<'_>) -> bool {
-        // Subjects belong to no namespace, and a client needs those of the messages that it reads.
+        // Subjects belong to no namespace, and a client needs the schemas of the messages that it
+        // reads.
         if let (Permission::Lookup, Target::Subject(subject)) = (permission, target) {
             return self.allows_somewhere(who, permission)
                 && self.may_use_subject(who, subject.as_str());
@@ -176,7 +180,8 @@ impl Catalog {
         grants.any(|(key, permissions)| wish.is_met_by(&key.scope, *permissions))
     }
 
-    /// The bindings for which [`allows`](Catalog::allows) says yes; none where it says no.
+    /// Returns the role bindings that grant the principal `permission` on `target`; empty if access
+    /// is denied.
     pub fn explain<'a>(
         &'a self,
         who: &'a Principal,
@@ -188,57 +193,59 @@ impl Catalog {
         own.filter(move |binding| wish.is_met_by(&binding.scope, self.permissions_by(binding)))
     }
 
-    /// What a binding allows there.
+    /// Returns the union of the permissions of the binding's roles.
     pub fn permissions_by(&self, binding: &Binding) -> Permissions {
         self.security.permissions_by(binding)
     }
 
-    /// Whether a binding allows `who` to do that with anything at all.
+    /// Returns whether the principal has `permission` on at least one resource.
     pub fn allows_somewhere(&self, who: &Principal, permission: Permission) -> bool {
         self.security.grants.entries(who).any(|(_, permissions)| permissions.has(permission))
     }
 
-    /// Whether a token of `subject` is refused; one that does not say when it was issued is, whenever
-    /// its subject was revoked.
+    /// Returns whether a token of `subject` issued at `issued_at` is revoked. A token without an
+    /// issue time counts as revoked if its subject has ever been revoked.
     pub fn is_revoked(&self, subject: &PrincipalName, issued_at: Option<WallMs>) -> bool {
         let revoked_at = self.security.revoked.get(subject);
         revoked_at.is_some_and(|revoked| issued_at.is_none_or(|issued| issued <= *revoked))
     }
 
-    /// All roles: first those that the product brings, then by name.
+    /// Returns all roles: the built-in ones first, then the user-defined ones by name.
     pub fn roles(&self) -> impl Iterator<Item = Role> {
         let made = self.security.roles.iter();
         let made = made.map(|(name, permissions)| Role::new(name.clone(), *permissions));
         Role::all_built_in().chain(made)
     }
 
-    /// The role called `name`.
+    /// Returns the built-in or user-defined role called `name`.
     pub fn role(&self, name: &RoleName) -> Option<Role> {
         self.security.permissions_of(name).map(|permissions| Role::new(name.clone(), permissions))
     }
 
-    /// All bindings, the wider scopes first.
+    /// Returns all role bindings, wider scopes first.
     pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
         self.security.bindings.values()
     }
 
-    /// The binding `key`.
     pub fn binding(&self, key: &BindingKey) -> Option<&Binding> {
         self.security.bindings.get(key)
     }
 
-    /// Subjects whose tokens are refused, and those issued until when.
+    /// Returns each revoked subject with its revocation time. Tokens issued up to that time are
+    /// rejected.
     pub fn revoked(&self) -> impl Iterator<Item = (&PrincipalName, WallMs)> {
         self.security.revoked.iter().map(|(subject, at)| (subject, *at))
     }
 
-    /// Rises with each change of who may do what; who was let in before looks again then.
+    /// Returns a counter that increases with every access control change. Brokers use it to know
+    /// when to reauthorize connected clients.
     pub fn security_changes(&self) -> u64 {
         self.security.changes
     }
 
-    /// Changes who may do what, unless nobody could change it again afterwards. `super_admins` are those
-    /// whom the brokers' own configuration allows everything.
+    /// Applies a change to access control, and fails if it would leave the cluster without an
+    /// administrator. `super_admins` are the principals to which the broker configuration grants
+    /// every permission.
     pub(crate) fn secure<T>(
         &mut self,
         super_admins: &[PrincipalName],
@@ -249,29 +256,33 @@ impl Catalog {
         self.security.changes += 1;
         if had_one && !self.security.has_administrator(super_admins) {
             return Err(Fault::precondition(
-                "nobody would be left who may manage the cluster; first bind a role with \
-                 `ManageCluster`, such as `admin`, to somebody else at scope `cluster`",
+                "this change would leave the cluster without an administrator; first bind a \
+                 role with `ManageCluster`, such as `admin`, to another principal at scope \
+                 `cluster`",
             ));
         }
         Ok(done)
     }
 }
 
-/// What the changes are made of.
+/// Low-level access control mutations that catalog changes use.
 impl Security {
     pub(crate) fn set_role(&mut self, role: &Role) -> Result<(), Fault> {
         let Role { name, permissions, .. } = role;
         if Role::built_in(name).is_some() {
             return Err(Fault::precondition(format!(
-                "role `{name}` is one that Danube brings, and stays as it is; choose another name"
+                "role `{name}` is built in and cannot be changed; choose another name"
             )));
         }
         if *permissions == Permissions::default() {
-            return Err(Fault::invalid(format!("role `{name}` allows nothing; name a permission")));
+            return Err(Fault::invalid(format!(
+                "role `{name}` has no permissions; name at least one"
+            )));
         }
         if !self.roles.contains_key(name) && self.roles.size() >= ROLES_MAX {
             return Err(Fault::exhausted(format!(
-                "role `{name}` cannot be made: there are {ROLES_MAX}; delete one that nobody has"
+                "role `{name}` cannot be created: the limit of {ROLES_MAX} roles is reached; \
+                 delete an unused role"
             )));
         }
         self.roles.insert_mut(name.clone(), *permissions);
@@ -285,12 +296,12 @@ impl Security {
     pub(crate) fn remove_role(&mut self, name: &RoleName) -> Result<(), Fault> {
         if Role::built_in(name).is_some() {
             return Err(Fault::precondition(format!(
-                "role `{name}` is one that Danube brings, and stays"
+                "role `{name}` is built in and cannot be deleted"
             )));
         }
         if let Some((binding, ())) = self.role_uses.entries(name).next() {
             return Err(Fault::precondition(format!(
-                "role `{name}` is given by binding `{}` ({}); delete that first",
+                "role `{name}` is in use by binding `{}` ({}); delete the binding first",
                 binding.id, binding.scope
             )));
         }
@@ -312,26 +323,27 @@ impl Security {
         }
         if binding.roles.is_empty() {
             return Err(Fault::invalid(format!(
-                "binding `{}` gives no role; name at least one",
+                "binding `{}` has no roles; name at least one",
                 binding.id
             )));
         }
         if binding.roles.len() > BINDING_ROLES_MAX {
             return Err(Fault::invalid(format!(
-                "binding `{}` gives more than {BINDING_ROLES_MAX} roles; make one with all their \
-                 permissions",
+                "binding `{}` has more than {BINDING_ROLES_MAX} roles; create one role that \
+                 combines their permissions",
                 binding.id
             )));
         }
         match self.bindings.get(&key) {
             Some(known) if known != binding => Err(Fault::already_exists(format!(
-                "binding `{}` exists ({}) and gives `{}` other roles; delete it first, or choose \
-                 another id",
+                "binding `{}` exists ({}) for `{}` with different roles or a different \
+                 principal; delete it first, or choose another id",
                 binding.id, binding.scope, known.principal
             ))),
             None if self.bindings.size() >= BINDINGS_MAX => Err(Fault::exhausted(format!(
-                "binding `{}` cannot be made: there are {BINDINGS_MAX}; one for a pattern, `/a/**`, \
-                 covers many topics",
+                "binding `{}` cannot be created: the limit of {BINDINGS_MAX} bindings is \
+                 reached; use a pattern such as `/a/**` to cover many topics with one \
+                 binding",
                 binding.id
             ))),
             _ => {
@@ -359,8 +371,9 @@ impl Security {
     pub(crate) fn revoke(&mut self, subject: &PrincipalName, at: WallMs) -> Result<(), Fault> {
         if !self.revoked.contains_key(subject) && self.revoked.size() >= REVOKED_MAX {
             return Err(Fault::exhausted(format!(
-                "`{subject}` cannot be revoked: {REVOKED_MAX} subjects are; start the brokers with \
-                 another token secret, which ends all tokens at once"
+                "`{subject}` cannot be revoked: the limit of {REVOKED_MAX} revoked subjects \
+                 is reached; restart the brokers with a new token secret, which invalidates \
+                 all tokens"
             )));
         }
         self.revoked.insert_mut(subject.clone(), at);

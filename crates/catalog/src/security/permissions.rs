@@ -5,16 +5,15 @@ use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Some of the ten [`Permission`]s.
+/// A bit set of [`Permission`]s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<String>", into = "Vec<String>")]
 pub struct Permissions(u16);
 
 impl Permissions {
-    /// All ten.
     pub const ALL: Permissions = Permissions::of(&Permission::ALL);
 
-    /// These.
+    /// Creates a set from a list of permissions.
     pub const fn of(all: &[Permission]) -> Permissions {
         let (mut bits, mut at) = (0, 0);
         while at < all.len() {
@@ -24,28 +23,26 @@ impl Permissions {
         Permissions(bits)
     }
 
-    /// Whether `permission` is one of them.
     pub fn has(self, permission: Permission) -> bool {
         self.0 & 1 << permission as u16 != 0
     }
 
-    /// Those of both.
+    /// Returns the union of the two sets.
     #[must_use]
     pub fn or(self, other: Permissions) -> Permissions {
         Permissions(self.0 | other.0)
     }
 
-    /// Reads their names.
+    /// Parses a list of permission names.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid) for a name that is none, with those that are.
+    /// [`Invalid`](crate::FaultKind::Invalid) for an unknown name, listing the valid ones.
     pub fn parse(names: &[String]) -> Result<Permissions, Fault> {
         names.iter().try_fold(Permissions::default(), |all, name| {
             Ok(all.or(Permissions::of(&[Permission::parse(name)?])))
         })
     }
 
-    /// One after the other.
     pub fn iter(self) -> impl Iterator<Item = Permission> {
         Permission::ALL.into_iter().filter(move |permission| self.has(*permission))
     }

@@ -1,24 +1,22 @@
-//! Names for permissions that go together.
+//! Roles: named sets of permissions.
 
 use super::Permissions;
 use crate::access::Permission;
 use danube_core::name::RoleName;
 use serde::{Deserialize, Serialize};
 
-/// Roles that Danube brings. They are not kept, so a later version may extend them.
+/// The built-in roles. They are not stored in the catalog, so a later version may extend them.
 pub const BUILT_IN_ROLES: [(&str, Permissions); 3] = [
     ("admin", Permissions::ALL),
     ("producer", Permissions::of(&[Permission::Lookup, Permission::Produce])),
     ("consumer", Permissions::of(&[Permission::Lookup, Permission::Consume])),
 ];
 
-/// A name for some permissions.
+/// A named set of permissions that bindings can grant to principals.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Role {
-    /// Its name.
     pub name: RoleName,
-    /// What it allows.
     pub permissions: Permissions,
 }
 
@@ -34,11 +32,11 @@ impl Role {
 
     pub(super) fn all_built_in() -> impl Iterator<Item = Role> {
         BUILT_IN_ROLES.into_iter().map(|(name, permissions)| {
-            Role::new(RoleName::parse(name).expect("our own names are well formed"), permissions)
+            Role::new(RoleName::parse(name).expect("built-in names are valid"), permissions)
         })
     }
 
-    /// Whether Danube brings it, and nobody can change it.
+    /// Returns whether this is a built-in role, which cannot be changed or deleted.
     pub fn is_built_in(&self) -> bool {
         Role::built_in(&self.name).is_some()
     }

@@ -1,4 +1,5 @@
-//! The whole matrix of scopes and targets, and what the last administrator may not do.
+//! Tests of authorization for each combination of scope and target, and of the protection of the
+//! last administrator.
 
 use super::*;
 use crate::access::Permission::{Consume, ManageCluster, ManageTopic, Produce};
@@ -90,7 +91,7 @@ fn what_is_not_allowed_is_denied() {
         );
         assert!(!catalog.allows(&who, ManageTopic, target), "{who}: {target:?}");
     }
-    // A program is another one than the person of that name.
+    // A service account is a different principal from the user of the same name.
     let program = Principal { kind: PrincipalKind::ServiceAccount, ..principal("ann") };
     assert!(!catalog.allows(&program, ManageTopic, Target::Topic(&topic)));
 }
@@ -103,11 +104,11 @@ fn attack_26_the_last_administrator_stays() {
     let revoke = RevokeSubject { subject: principal("ann").name, super_admins: vec![] };
     for change in [Change::from(unbind(vec![])), revoke.clone().into()] {
         let before = catalog.clone();
-        let fault = take(&mut catalog, change).expect_err("nobody would be left");
+        let fault = take(&mut catalog, change).expect_err("no administrator would be left");
         assert_eq!(fault.kind, FaultKind::Precondition);
         assert_eq!(catalog, before);
     }
-    // Somebody whom the configuration allows everything is enough, and so is a second one.
+    // A configured super admin is enough, and so is a second administrator.
     take(&mut catalog.clone(), unbind(vec![principal("root").name])).expect("root is left");
     take(&mut catalog, CreateBinding { binding: binding("eve", "admin", "cluster", "") })
         .expect("taken");
@@ -147,7 +148,7 @@ fn attack_27_a_role_that_somebody_has_stays() {
     let fault = take(&mut catalog, DeleteRole { role: name.clone() }).expect_err("she has it");
     assert_eq!(fault.kind, FaultKind::Precondition);
     take(&mut catalog, DeleteBinding { binding: ann.key(), super_admins: vec![] }).expect("gone");
-    take(&mut catalog, DeleteRole { role: name }).expect("nobody has it");
+    take(&mut catalog, DeleteRole { role: name }).expect("no binding uses the role");
 }
 
 #[test]

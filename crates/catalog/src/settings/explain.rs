@@ -1,6 +1,5 @@
-//! Every effective setting of a topic in words: value, origin, and what follows from it.
-//!
-//! Law: nothing is decided here; each line is read from the value that the broker acts by.
+//! Describes a topic's effective settings for operators: each value, its origin, and the resulting
+//! guarantees. The values come from the same resolution that the broker uses.
 
 use super::{BrokerDefaults, LIMITS, Origin, Setting, TopicSettings};
 use crate::{Catalog, Subscription, Topic};
@@ -8,35 +7,35 @@ use danube_core::intent::{Delivery, PoisonPolicy};
 use danube_core::name::{SubscriptionName, TopicName};
 use danube_core::policy::{Backoff, FailurePolicy, PolicySource};
 
-/// One setting as it holds.
+/// One effective setting, with its value and origin, formatted for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explained {
-    /// The subscription it belongs to; `None` for the topic's own.
+    /// The subscription that the setting belongs to; `None` for a topic-level setting.
     pub subscription: Option<SubscriptionName>,
-    /// Its name, for example `wal_sync_mode`.
+    /// The setting's name, for example `wal_sync_mode`.
     pub name: &'static str,
-    /// What holds, for example `fsync_batch`, `no limit` or `30000`.
+    /// The effective value, for example `fsync_batch`, `no limit` or `30000`.
     pub value: String,
-    /// What the value counts; empty for words.
+    /// The value's unit; empty if it has none.
     pub unit: &'static str,
-    /// Which layer says so.
+    /// The configuration layer that the value comes from.
     pub origin: Origin,
 }
 
-/// Everything that holds for a topic.
+/// All effective settings of a topic, and a description of its guarantees.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// The settings: the topic's own, then those of each subscription by name.
+    /// The topic's settings, followed by those of each subscription in name order.
     pub settings: Vec<Explained>,
-    /// What a publish that was acknowledged survives, in a sentence.
+    /// A sentence that says which failures an acknowledged publish survives.
     pub publish: String,
-    /// What an ack that was answered survives, in a sentence.
+    /// A sentence that says which failures a confirmed consumer ack survives.
     pub ack: String,
-    /// By subscription: what becomes of a message that fails, in a sentence.
+    /// For each subscription, a sentence that describes its retry and dead-letter behaviour.
     pub failures: Vec<(SubscriptionName, String)>,
 }
 
-/// Explains the topic `name`.
+/// Returns the effective settings and guarantees of the topic `name`, formatted for display.
 pub fn explain(
     catalog: &Catalog,
     name: &TopicName,
@@ -214,12 +213,13 @@ fn policy_lines(
     ]
 }
 
-/// What an acknowledged publish and an answered ack survive.
+/// Returns two sentences that describe the durability of an acknowledged publish and of a confirmed
+/// ack.
 fn survival(settings: &TopicSettings) -> (String, String) {
     if settings.delivery.value == Delivery::NonReliable {
         return (
-            "an acknowledged publish was offered to whoever listened at that moment; it is kept in \
-             memory only, is never delivered again, and survives nothing"
+            "an acknowledged publish was offered to the consumers connected at that moment; \
+             it is kept in memory only, is never delivered again, and survives nothing"
                 .to_owned(),
             "an ack has no effect: nothing is delivered again".to_owned(),
         );
@@ -227,7 +227,7 @@ fn survival(settings: &TopicSettings) -> (String, String) {
     let survives = settings.persistence.value.survives(settings.wal_sync_mode.value);
     (
         format!("an acknowledged publish survives {survives}"),
-        format!("an answered ack survives {survives}"),
+        format!("a confirmed ack survives {survives}"),
     )
 }
 
@@ -236,7 +236,7 @@ fn failure_sentence(policy: &FailurePolicy) -> String {
     let growth = match policy.backoff_strategy {
         Backoff::Fixed => format!("each after {base} ms"),
         Backoff::Exponential => format!(
-            "the first after {base} ms, each after twice the time before, at most {} ms",
+            "the first after {base} ms, then with the delay doubling up to {} ms",
             policy.max_redelivery_delay_ms
         ),
     };
@@ -244,7 +244,7 @@ fn failure_sentence(policy: &FailurePolicy) -> String {
         (PoisonPolicy::DeadLetter, Some(target)) => {
             format!("a copy goes to `{target}` and the cursor moves on")
         }
-        (PoisonPolicy::Drop | PoisonPolicy::None, _) => "it counts as done and is lost".to_owned(),
+        (PoisonPolicy::Drop | PoisonPolicy::None, _) => "it is discarded".to_owned(),
         (PoisonPolicy::Block | PoisonPolicy::DeadLetter, _) => {
             "delivery halts on it (KeyShared: on its key) until an ack, another policy or a seek"
                 .to_owned()
@@ -253,7 +253,7 @@ fn failure_sentence(policy: &FailurePolicy) -> String {
     let timeout = policy.ack_timeout_ms;
     match count {
         0 => format!(
-            "a message that is nacked, or not acked within {timeout} ms, fails for good: {end}"
+            "a message that is nacked, or not acked within {timeout} ms, is not retried: {end}"
         ),
         _ => format!(
             "a message that is nacked, or not acked within {timeout} ms, is delivered again up to \

@@ -1,12 +1,9 @@
-//! The settings that hold for a topic, each with where it comes from.
+//! Resolves the effective settings of a topic, and the origin of each.
 //!
-//! Four layers: the broker's default, the policies of the namespace, the intent, and what somebody
-//! set for the topic itself; the last one that speaks wins, except that a limit never exceeds what a wider
-//! [`Authority`] has set. Who asks for messages, acks, limits or
-//! retention asks here, and `explain` prints the same values, so the two cannot differ.
-//!
-//! Law: a setting is resolved from the catalog and the broker's defaults alone, the same way for
-//! whoever asks.
+//! There are four layers: the broker's defaults, the namespace's policies, the topic's intent and
+//! the topic's overrides. The last layer that sets a value wins, except that a limit never exceeds
+//! one set with a wider [`Authority`]. Both the broker and `explain` use this resolution, so they
+//! cannot disagree.
 
 mod explain;
 #[cfg(test)]
@@ -25,23 +22,25 @@ use danube_core::retention::Retention;
 use danube_core::task::QueuePolicy;
 use std::sync::Arc;
 
-/// Which layer a value comes from.
+/// The configuration layer that a setting's effective value comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody said anything: the broker's configuration, or what the product does by itself.
+    /// The broker's configuration or a built-in default, because no other layer sets the value.
     BrokerDefault,
     /// The policies of the topic's namespace.
     NamespacePolicy,
-    /// The intent that the topic was made with.
+    /// The intent (the preset for a use case, such as `task_queue`) that the topic was created
+    /// with.
     Intent,
-    /// The template that made the topic, as it is now.
+    /// The current version of the template that created the topic.
     Template,
-    /// Somebody set it for this topic or subscription, or the template did when it made the topic.
+    /// An explicit setting on this topic or subscription, including one that its template applied
+    /// at creation.
     Override,
 }
 
 impl Origin {
-    /// The word that people and programs read.
+    /// Returns the origin's name as shown in command output and API responses.
     pub fn as_str(self) -> &'static str {
         match self {
             Origin::BrokerDefault => "broker default",
@@ -53,12 +52,10 @@ impl Origin {
     }
 }
 
-/// A value and the layer it comes from.
+/// The effective value of a setting and the configuration layer that it comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setting<T> {
-    /// What holds.
     pub value: T,
-    /// Who says so.
     pub origin: Origin,
 }
 
@@ -68,22 +65,25 @@ impl<T> Setting<T> {
     }
 }
 
-/// What the broker was started with, as far as topics inherit it.
+/// The part of the broker's configuration that topics inherit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerDefaults {
-    /// Its limits; one that is missing is no limit.
+    /// The default limits; a missing limit is unlimited.
     pub limits: Limits,
-    /// Deliveries of one subscription that may be unsettled.
+    /// Default maximum number of in-flight (delivered but unacknowledged) messages per
+    /// subscription.
     pub max_unacked_messages: u32,
-    /// The same once a native client has consumed from it.
+    /// Default maximum number of in-flight messages for a subscription that a native protocol
+    /// client has consumed from.
     pub max_unacked_messages_native: u32,
-    /// The largest message that every client can receive, in bytes: a topic that may have larger ones
-    /// has these.
+    /// The largest message that every client can receive, in bytes. Higher message size limits are
+    /// capped to this value.
     pub message_len_max: u32,
 }
 
 impl BrokerDefaults {
-    /// What holds of a limit for which some layer says `value`.
+    /// Returns the configured `value` of `limit`, capped by the broker's hard maximum. Only the
+    /// message size has one.
     pub fn capped(&self, limit: Limit, value: u32) -> u32 {
         match limit {
             Limit::MaxMessageSize => value.min(self.message_len_max),
@@ -105,30 +105,31 @@ impl Catalog {
     }
 }
 
-/// Everything that holds for one topic partition.
+/// The effective settings of one topic partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSettings {
-    /// How messages travel.
+    /// Whether delivery is reliable (stored and redelivered) or best effort.
     pub delivery: Setting<Delivery>,
-    /// What an acknowledged publish, and an acknowledged ack, survive.
+    /// How far a publish or an ack must be flushed locally before the broker confirms it.
     pub wal_sync_mode: Setting<WalSyncMode>,
-    /// Whether that is the broker's disk alone, or a shared store as well.
+    /// Whether a publish is stored only on the broker's disk or also in remote storage.
     pub persistence: Setting<Persistence>,
-    /// Age from which on messages may go, in milliseconds; 0 is for ever.
+    /// Age after which messages may be deleted, in milliseconds; 0 keeps them forever.
     pub retention_time_ms: Setting<u64>,
-    /// Size above which the oldest messages may go, in bytes; 0 is no limit.
+    /// Topic size above which the oldest messages may be deleted, in bytes; 0 is unlimited.
     pub retention_bytes: Setting<u64>,
-    /// Whether messages that every subscription has finished may go at once.
+    /// Whether a message may be deleted as soon as every subscription has finished it.
     pub drop_finished: Setting<bool>,
-    /// How its tasks are handed out.
+    /// The task queue settings, which control how tasks are dispatched to workers.
     pub queue: Arc<QueuePolicy>,
-    /// Whether messages stay, whatever their age, until there is a subscription.
+    /// Whether retention limits are suspended while the topic has no subscription.
     waits_for_subscription: bool,
     limits: [Setting<u32>; LIMITS.len()],
 }
 
 impl TopicSettings {
-    /// Resolves the layers for the topic `name`.
+    /// Resolves the effective settings of topic `name` from its overrides, intent, namespace and
+    /// the broker's defaults.
     pub fn resolve(
         catalog: &Catalog,
         name: &TopicName,
@@ -148,9 +149,10 @@ impl TopicSettings {
             true => Retention::FOREVER,
             false => Retention::by_default(name, topic.settings.as_ref()),
         };
-        // It was checked when it was set.
+        // The queue settings were validated when they were set.
         let queue = QueuePolicy::parse(&own.queue).unwrap_or_default();
-        // A topic that keeps finished messages anyway must not lose them sooner by it.
+        // `keep_finished_ms` must not shorten retention on a topic that already keeps finished
+        // messages.
         let finished_ms = queue.keep_finished_ms.filter(|_| keeps.drop_finished);
         let namespace = catalog.namespace(&name.namespace());
         let limit = |limit: Limit| match limit {
@@ -189,12 +191,13 @@ impl TopicSettings {
         }
     }
 
-    /// One of the limits; 0 is no limit.
+    /// Returns the effective value of `limit`; 0 is unlimited.
     pub fn limit(&self, limit: Limit) -> Setting<u32> {
         self.limits[limit as usize]
     }
 
-    /// What the log keeps of a topic that has subscriptions, or has none.
+    /// Returns the retention policy for the topic's log. `is_subscribed` says whether the topic has
+    /// a subscription; some intents keep all messages until it has one.
     pub fn retention(&self, is_subscribed: bool) -> Retention {
         let waits = self.waits_for_subscription && !is_subscribed;
         let limited = |value: u64| (value > 0 && !waits).then_some(value);
@@ -209,8 +212,9 @@ impl TopicSettings {
 
 /// Resolves a limit from the broker's default, the namespace's policy and the topic's override.
 ///
-/// Within one authority the topic wins over the namespace. The value of a narrower authority counts
-/// only while it does not exceed that of a wider one, whichever was set first.
+/// Among values set with the same administrator scope, the topic's wins over the namespace's. A
+/// value set with a narrower scope applies only while it does not exceed the one set with a wider
+/// scope, regardless of which was set first.
 pub(crate) fn resolve_limit(
     limit: Limit,
     broker: &BrokerDefaults,

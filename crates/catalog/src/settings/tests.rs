@@ -1,4 +1,4 @@
-//! Each setting at each level: its value and where it comes from.
+//! Tests the value and origin of each setting at each configuration layer.
 
 use super::*;
 use crate::TopicOverrides;
@@ -74,7 +74,8 @@ fn after(changes: Vec<Change>) -> Catalog {
     catalog
 }
 
-/// What `explain` says of a setting of the topic, or of the subscription.
+/// Returns the value and origin that `explain` reports for a setting of the topic or of a
+/// subscription.
 fn explained(changes: Vec<Change>, of: Option<SubscriptionName>, name: &str) -> (String, Origin) {
     let catalog = after(changes);
     let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());

@@ -1,7 +1,6 @@
-//! What becomes of messages while a topic has no subscription: where its next subscription begins, and what
-//! people are told of it.
-//!
-//! Law: what is told is what happens: both are read from here.
+//! Decides what happens to messages that are published while a topic has no subscription: where the
+//! next subscription starts, and what warning producers get. Both are computed here so that they
+//! agree.
 
 use crate::{Catalog, Topic};
 use danube_core::ids::Offset;
@@ -9,19 +8,21 @@ use danube_core::intent::{Delivery, StreamSettings};
 use danube_core::name::TopicName;
 use std::ops::Range;
 
-/// What becomes of a message that is published while nobody is subscribed.
+/// What happens to a message that is published while the topic has no subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unheard {
-    /// The topic keeps nothing.
+    /// The message is dropped, because the topic stores nothing.
     Lost,
-    /// It is kept, and a subscription that comes later begins behind it unless it says otherwise.
+    /// The message is stored, but a later subscription starts after it unless it requests an
+    /// earlier position.
     PassedBy,
-    /// It is kept, and the first subscription begins with it.
+    /// The message is stored and delivered to the first subscription.
     Waits,
 }
 
 impl Unheard {
-    /// Of the topic `name`; `None` where somebody is subscribed.
+    /// Returns what happens to messages published to the topic now, or `None` if the topic has a
+    /// subscription.
     pub fn of(catalog: &Catalog, name: &TopicName, topic: &Topic) -> Option<Unheard> {
         if !topic.subscriptions.is_empty() {
             return None;
@@ -34,37 +35,42 @@ impl Unheard {
         })
     }
 
-    /// The same in a sentence.
+    /// Returns a sentence that explains to a user what happens to messages while the topic has no
+    /// subscription.
     pub fn tell(self, name: &TopicName) -> String {
         match self {
             Unheard::Lost => format!(
-                "nobody is subscribed to `{name}`, and it keeps nothing: what is published now is \
-                 lost; subscribe first, or make topics with an intent that keeps messages, such as \
-                 task_queue"
+                "topic `{name}` has no subscription and stores nothing: messages published \
+                 now are lost; subscribe first, or create topics with an intent that stores \
+                 messages, such as task_queue"
             ),
             Unheard::PassedBy => format!(
-                "nobody is subscribed to `{name}`: what is published now is kept, but a new \
-                 subscription begins behind it unless it asks for the earliest"
+                "topic `{name}` has no subscription: messages published now are stored, but \
+                 a new subscription skips them unless it starts from the earliest offset"
             ),
             Unheard::Waits => format!(
-                "nobody is subscribed to `{name}`: its messages wait, and the next subscription begins \
-                 with them"
+                "topic `{name}` has no subscription: its messages are stored and will be \
+                 delivered to the next subscription"
             ),
         }
     }
 }
 
-/// Whether everything that comes while there is no subscription is for the next one.
+/// Returns whether messages published while the topic has no subscription must be delivered to the
+/// next subscription.
 fn misses_nothing(name: &TopicName, topic: &Topic) -> bool {
     let waits = |settings: &StreamSettings| settings.intent.waits_for_subscription();
     name.is_dead_letter() || topic.settings.as_ref().is_some_and(waits)
 }
 
 impl Catalog {
-    /// Where a new subscription of a topic begins if nobody says so, of which `kept` can be read: behind
-    /// that. But where everything is to be handled, one that finds no other begins with what nobody was there
-    /// for; and on a topic that expires each begins with all that is kept, as it may have been there before
-    /// the topic went.
+    /// Returns the default start offset for a new subscription, given the range `retained` of
+    /// readable offsets.
+    ///
+    /// Normally this is the end of the log. On a topic whose messages must all be processed, a
+    /// subscription that finds no other starts at the first message published with no subscription.
+    /// On a topic that expires when idle, every subscription starts at the earliest offset, because
+    /// it may have existed before the topic last expired.
     pub fn start(&self, name: &TopicName, topic: &Topic, kept: Range<Offset>) -> Offset {
         if self.expires_after_idle_ms(name).is_some() {
             kept.start
@@ -75,8 +81,9 @@ impl Catalog {
         }
     }
 
-    /// What whoever publishes to a topic should know: that what it says reaches nobody, where no intent says
-    /// that this is as it should be.
+    /// Returns a warning for producers if the topic has no subscription and new messages would
+    /// reach no consumer. Topics with an intent get no warning, because that behaviour was chosen
+    /// explicitly.
     pub fn warning(&self, name: &TopicName) -> Option<String> {
         let topic = self.topic(name).filter(|topic| topic.settings.is_none())?;
         let unheard = Unheard::of(self, name, topic)?;
