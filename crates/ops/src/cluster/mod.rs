@@ -12,11 +12,7 @@ mod upgrade_status;
 mod wal;
 pub mod write_buffer;
 
-use crate::channel::{self, call};
-use crate::error::OpError;
 use crate::operation::Output;
-use crate::session::Session;
-use danube_wire::proto::control::{DescribeClusterRequest, DescribeClusterResponse};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -31,21 +27,16 @@ pub use status::Status;
 pub use upgrade_status::UpgradeStatus;
 pub use wal::Wal;
 
-/// Everything that a broker tells of its cluster.
-pub(crate) async fn describe(session: &Session) -> Result<DescribeClusterResponse, OpError> {
-    let told = call(session.control().await?.describe_cluster(DescribeClusterRequest {})).await;
-    told.map_err(|status| channel::error("the cluster cannot be described", &status))
-}
-
-/// What holds.
+/// The settings now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Settings {
-    /// By name.
+    /// Setting values, keyed by name.
     settings: Map<String, Value>,
 }
 
 impl Settings {
-    /// Ours answer with a document, the official broker with a sentence.
+    /// Parses the `message` field of a response. This broker sends a JSON object; the upstream
+    /// broker sends plain text, which is kept under the key `message`.
     fn of(message: &str) -> Settings {
         let sentence = |_| Map::from_iter([("message".to_owned(), message.into())]);
         Settings { settings: serde_json::from_str(message).unwrap_or_else(sentence) }

@@ -1,13 +1,16 @@
-//! JSON Schema: definitions, set inclusion between versions, and payloads.
+//! JSON Schema support: parsing definitions, compatibility as set inclusion, and payload
+//! validation.
 //!
 //! ```text
-//! text ─▶ documents ─▶ compile ─▶ node (algebra) ─▶ solve: is "writer and not reader" empty?
-//!                         │                            └─▶ explain: which parts, with witnesses
-//!                         └─▶ jsonschema::Validator ─▶ payloads, and the judge of witnesses
+//! text ─▶ documents ─▶ compile ─▶ constraint nodes ─▶ solve ─▶ explain
+//!             └─▶ jsonschema::Validator: validates payloads, confirms witnesses
 //! ```
 //!
-//! Law: a "compatible" is proved, a witness was accepted by the writer's validator and refused by
-//! the reader's, and whatever is neither is refused as undecided, with the reason.
+//! `solve` searches for a witness, a value that is valid for the writer schema but not the reader
+//! schema. `explain` reports which keywords it violates.
+//!
+//! Invariant: compatibility is reported only when proved, and incompatibility only with a confirmed
+//! witness. Anything else is rejected as undecided, with a reason.
 
 mod canonical;
 mod compile;
@@ -36,16 +39,16 @@ use node::Node;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A parsed definition.
+/// A parsed and compiled JSON Schema.
 pub(crate) struct JsonSchema {
     definition: Value,
     draft: Draft,
     canonical: String,
     root: Node,
-    /// What recursive references point to, by key.
+    /// Targets of recursive references, by key.
     targets: BTreeMap<u128, Node>,
-    /// An upper bound of how often the schema looks at one value; `None` when it is recursive or
-    /// has a pattern that backtracks.
+    /// Upper bound on the validation steps per JSON value; `None` if the schema is recursive or has
+    /// a backtracking pattern.
     weight: Option<u64>,
     validator: jsonschema::Validator,
 }
@@ -75,7 +78,8 @@ impl JsonSchema {
         })
     }
 
-    /// Sorted keys, no documentation, the referred documents after it.
+    /// Returns the canonical form: sorted keys and no documentation, followed by the referenced
+    /// documents.
     pub(crate) fn canonical(&self) -> &str {
         &self.canonical
     }

@@ -1,0 +1,240 @@
+//! Topic lookup, and the channels and sessions to the brokers behind one service address. A client
+//! has at most one session per broker.
+//!
+//! A failed lookup is not an error, because the broker that was queried may create the topic. If a
+//! lookup response sets `proxy`, every call names its target broker in a header.
+
+use crate::connection::Options;
+use crate::error::Error;
+use crate::session::link::Link;
+use crate::session::schema_cache::Known;
+use danube_wire::connect::Channel;
+use danube_wire::peer::{ALONE, BROKERS};
+use danube_wire::proto::danube as proto;
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryFutureExt};
+use parking_lot::Mutex;
+use proto::discovery_client::DiscoveryClient;
+use proto::topic_lookup_response::LookupType;
+use std::collections::HashMap;
+use std::error::Error as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::{Code, Request, Response, Status};
+
+/// Request header that declares that this client connects directly to the broker that serves a
+/// topic.
+const NATIVE_HEADER: &str = "x-danube-native";
+/// Request header that names the target broker of a call through a proxy.
+const BROKER_HEADER: &str = "x-danube-broker-url";
+
+/// Time to wait for a broker's lookup response before also querying the next broker.
+const HEDGE: Duration = Duration::from_millis(500);
+
+/// The brokers and connections that a client shares with its producers and consumers.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    url: String,
+    pub(crate) options: Options,
+    /// URLs of the other brokers in the cluster, from the last lookup response.
+    others: Mutex<Vec<String>>,
+    /// Route to the broker if the last lookup reported it as standalone, which lets later lookups
+    /// be skipped. It can join a cluster only by restarting, which ends its sessions.
+    alone: Mutex<Option<Route>>,
+    channels: Mutex<HashMap<String, Channel>>,
+    links: Mutex<HashMap<Route, Arc<Link>>>,
+    pub(crate) schemas: Known,
+}
+
+/// The address of the broker that serves a topic partition.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Route {
+    /// URL to connect to: the broker or a proxy in front of it.
+    pub(crate) connect_url: String,
+    /// URL that identifies the broker.
+    pub(crate) broker_url: String,
+    proxied: bool,
+}
+
+/// Returns whether `topic` is a wildcard pattern.
+pub(crate) fn is_pattern(topic: &str) -> bool {
+    topic.contains('*')
+}
+
+fn lookup(topic: &str) -> Request<proto::TopicLookupRequest> {
+    let mut request =
+        Request::new(proto::TopicLookupRequest { request_id: 0, topic: topic.into() });
+    request.metadata_mut().insert(NATIVE_HEADER, MetadataValue::from_static("1"));
+    request
+}
+
+/// Returns whether the status means that the broker is down, starting or stopping, so that another
+/// broker should be tried.
+fn is_no_answer(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) || status.source().is_some()
+}
+
+impl Cluster {
+    pub(crate) fn new(url: String, options: Options) -> Cluster {
+        let (others, alone, channels, links) = Default::default();
+        Cluster { url, options, others, alone, channels, links, schemas: Known::default() }
+    }
+
+    /// Returns the service address that the client was configured with.
+    pub(crate) fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns the channel to `url`, connecting on first use. The channel reconnects automatically.
+    pub(crate) async fn channel(&self, url: &str) -> Result<Channel, Error> {
+        if let Some(channel) = self.channels.lock().get(url) {
+            return Ok(channel.clone());
+        }
+        let channel = self.options.connector.connect(url).await?;
+        // If two tasks connected concurrently, the second connection is dropped.
+        Ok(self.channels.lock().entry(url.to_owned()).or_insert(channel).clone())
+    }
+
+    /// Returns the partition names of `topic` in index order: the topic's own name if it is not
+    /// partitioned, and none if it does not exist.
+    pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
+        let ask = |mut discovery: DiscoveryClient| async move {
+            discovery.topic_partitions(lookup(topic)).await
+        };
+        let (url, answer) = self.ask_any(ask).await?;
+        answer.map(|answer| answer.partitions).map_err(|status| {
+            Error::from_status(&url, &format!("lookup of topic `{topic}`"), &status)
+        })
+    }
+
+    /// Calls [`partitions`](Self::partitions), and retries transient errors until the call timeout.
+    pub(crate) async fn partitions_persistently(&self, topic: &str) -> Result<Vec<String>, Error> {
+        let give_up_at = Instant::now() + self.options.call_timeout;
+        let mut failures = 0;
+        loop {
+            failures += 1;
+            let pause = self.options.pause(failures);
+            match self.partitions(topic).await {
+                Err(why) if why.is_retryable() && Instant::now() + pause < give_up_at => {
+                    tracing::debug!(error = %why, topic, "partition lookup failed; retrying");
+                    tokio::time::sleep(pause).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Returns the route to the broker that serves `topic`, or else to the first broker that
+    /// responds. Any broker can resolve a pattern.
+    pub(crate) async fn route(&self, topic: &str) -> Result<Route, Error> {
+        let is_in_session =
+            |route: &Route| self.links.lock().get(route).is_some_and(|link| !link.is_ended());
+        let alone = self.alone.lock().clone();
+        if let Some(route) = alone.filter(is_in_session) {
+            return Ok(route);
+        }
+        let ask = |mut discovery: DiscoveryClient| async move {
+            let answer = discovery.topic_lookup(lookup(topic)).await?;
+            let is_alone = answer.metadata().contains_key(ALONE);
+            Ok(answer.map(|found| (found, is_alone)))
+        };
+        let (route, is_alone) = match self.ask_any(ask).await? {
+            (_, Ok((found, is_alone)))
+                if !found.connect_url.is_empty() && found.response_type() != LookupType::Failed =>
+            {
+                let proto::TopicLookupResponse { connect_url, broker_url, proxy, .. } = found;
+                (Route { connect_url, broker_url, proxied: proxy }, is_alone)
+            }
+            (url, _) => (Route::direct(&url), false),
+        };
+        *self.alone.lock() = is_alone.then(|| route.clone());
+        Ok(route)
+    }
+
+    /// Sends a hedged discovery RPC and returns the first response with the URL of its broker.
+    ///
+    /// The service address is tried first, then each other broker once the previous one has failed
+    /// or `HEDGE_DELAY` has passed. If all fail, returns the service address's error.
+    async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        ask: impl Fn(DiscoveryClient) -> F,
+    ) -> Result<(String, Result<T, Status>), Error> {
+        let ask = &ask;
+        let one = |url: String| async move {
+            let answer = match self.channel(&url).await {
+                Ok(channel) => {
+                    let asked = ask(DiscoveryClient::new(channel));
+                    Ok(self.options.call(asked.inspect_ok(|it| self.learn(it.metadata()))).await)
+                }
+                Err(why) => Err(why),
+            };
+            (url, answer)
+        };
+        let mut others = self.others.lock().clone().into_iter();
+        let mut asked = FuturesUnordered::from_iter([one(self.url.clone())]);
+        let mut first = None;
+        loop {
+            match tokio::time::timeout(HEDGE, asked.next()).await {
+                Ok(Some((url, Ok(answer)))) if !answer.as_ref().is_err_and(is_no_answer) => {
+                    return Ok((url, answer));
+                }
+                Ok(Some((url, failed))) if url == self.url => first = Some(failed),
+                Ok(None) => {
+                    return Ok((
+                        self.url.clone(),
+                        first.expect("the service address is always queried")?,
+                    ));
+                }
+                Ok(Some(_)) | Err(_) => {}
+            }
+            asked.extend(others.next().map(one));
+        }
+    }
+
+    /// Stores the broker list from the metadata of a lookup response.
+    fn learn(&self, answer: &MetadataMap) {
+        if let Some(urls) = answer.get(BROKERS).and_then(|urls| urls.to_str().ok()) {
+            let others = urls.split(',').filter(|url| *url != self.url);
+            *self.others.lock() = others.map(str::to_owned).collect();
+        }
+    }
+
+    /// Clears the cached standalone route when a session ends, because the broker may have
+    /// restarted into a cluster.
+    pub(crate) fn session_ended(&self) {
+        *self.alone.lock() = None;
+    }
+
+    /// Returns the session with the broker of `route`, starting one if none is open.
+    pub(crate) fn link(self: &Arc<Cluster>, route: &Route) -> Arc<Link> {
+        let mut links = self.links.lock();
+        if let Some(link) = links.get(route)
+            && !link.is_ended()
+        {
+            return Arc::clone(link);
+        }
+        links.retain(|_, link| !link.is_ended());
+        let link = Link::start(self, route.clone());
+        links.insert(route.clone(), Arc::clone(&link));
+        link
+    }
+}
+
+impl Route {
+    /// Returns a route that connects to `url` without a proxy.
+    pub(crate) fn direct(url: &str) -> Route {
+        Route { connect_url: url.to_owned(), broker_url: url.to_owned(), proxied: false }
+    }
+
+    /// Wraps `message` in a request, with the target broker header if the route uses a proxy.
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        let header = self.proxied.then(|| self.broker_url.parse().ok()).flatten();
+        if let Some(header) = header {
+            let header: MetadataValue<Ascii> = header;
+            request.metadata_mut().insert(BROKER_HEADER, header);
+        }
+        request
+    }
+}

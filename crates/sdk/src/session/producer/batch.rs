@@ -1,0 +1,213 @@
+//! Sealed batches, their buffers, and tracking of which messages the broker has responded to.
+//!
+//! Invariant: each message is resolved once, even if the broker responds to it several times.
+
+use super::receipt::{BatchState, Outcome};
+use crate::error::Error;
+use bytes::BytesMut;
+use danube_wire::stream::EncodedMessages;
+use smallvec::SmallVec;
+use std::cell::RefCell;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// Target size of the encoded messages in one frame; a larger batch is sent in a frame of its own.
+///
+/// The broker processes only complete frames, so a frame that held everything in flight would stop
+/// client, broker and disk from working in parallel. The value is just below the 64 KiB that TLS
+/// writes, and the broker reads, in one system call.
+const FRAME_LEN_MAX: usize = 60 * 1024;
+
+/// Batches up to this many bytes are allocated from shared blocks.
+const SMALL_LEN_MAX: usize = 2 * 1024;
+/// Size in bytes of a shared block for small batches. A block is freed with its last batch.
+const BLOCK_LEN: usize = 32 * 1024;
+
+/// Allocates a buffer for a batch of about `len` bytes. Small buffers come from a thread-local
+/// block: with many topics every message is its own batch, allocated on one thread and freed on
+/// another, which is slow with system allocators.
+pub(super) fn buffer(len: usize) -> BytesMut {
+    thread_local!(static BLOCK: RefCell<BytesMut> = RefCell::default());
+    if len > SMALL_LEN_MAX {
+        return BytesMut::with_capacity(len);
+    }
+    BLOCK.with_borrow_mut(|block| {
+        if block.capacity() < len {
+            *block = BytesMut::with_capacity(BLOCK_LEN);
+        }
+        let rest = block.split_off(len);
+        std::mem::replace(block, rest)
+    })
+}
+
+/// The number of message bytes that still fit into the frame being assembled.
+#[derive(Debug)]
+pub(crate) struct Budget(usize);
+
+impl Budget {
+    /// Returns the budget of an empty frame.
+    pub(crate) fn of_frame() -> Budget {
+        Budget(FRAME_LEN_MAX)
+    }
+
+    pub(crate) fn is_used_up(&self) -> bool {
+        self.0 == 0
+    }
+
+    pub(super) fn spend(&mut self, len: usize) {
+        self.0 = self.0.saturating_sub(len);
+    }
+}
+
+/// The outcome for a range of messages in a batch, not yet delivered to their receipts.
+#[derive(Debug)]
+pub(super) struct Resolution {
+    pub(super) state: Arc<BatchState>,
+    pub(super) messages: Range<u32>,
+    pub(super) outcome: Outcome,
+}
+
+/// A list of publish outcomes, inline for the common case that a response covers one batch.
+pub(super) type Resolutions = SmallVec<[Resolution; 1]>;
+
+impl Resolution {
+    /// Delivers the outcome to the receipts and wakes their tasks.
+    pub(super) fn tell(self) {
+        self.state.tell(self.messages, self.outcome);
+    }
+}
+
+/// A batch that takes no more messages and still has unresolved ones.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) state: Arc<BatchState>,
+    pub(super) messages: EncodedMessages,
+    pub(super) deadline: Instant,
+    /// Sequence number of the first message, or 0 until the batch is sent.
+    pub(super) first_sequence: u64,
+    /// Index of the first message within `state`. Nonzero after a split.
+    base: u32,
+    /// Indexes of the messages that have no response yet, in order.
+    unanswered: Unanswered,
+}
+
+/// The messages of a batch that have no response yet. `All` avoids an allocation in the common case
+/// of one response per batch.
+#[derive(Debug)]
+enum Unanswered {
+    All,
+    Some(Vec<Range<u32>>),
+}
+
+impl Pending {
+    pub(super) fn new(
+        state: Arc<BatchState>,
+        messages: EncodedMessages,
+        deadline: Instant,
+    ) -> Pending {
+        Pending {
+            state,
+            messages,
+            deadline,
+            first_sequence: 0,
+            base: 0,
+            unanswered: Unanswered::All,
+        }
+    }
+
+    /// Returns the encoded size in bytes.
+    pub(super) fn len(&self) -> u64 {
+        self.messages.bytes().len() as u64
+    }
+
+    /// Returns the sequence number that follows the last message.
+    pub(super) fn end_sequence(&self) -> u64 {
+        self.first_sequence + u64::from(self.messages.count())
+    }
+
+    pub(super) fn is_answered(&self) -> bool {
+        matches!(&self.unanswered, Unanswered::Some(ranges) if ranges.is_empty())
+    }
+
+    /// Resolves the messages in `sequences` that are still unresolved.
+    pub(super) fn answer(
+        &mut self,
+        sequences: Range<u64>,
+        outcome: &impl Fn(u64) -> Outcome,
+        resolved: &mut Resolutions,
+    ) {
+        let index = |sequence: u64| {
+            let within = sequence.saturating_sub(self.first_sequence);
+            u32::try_from(within).unwrap_or(u32::MAX).min(self.messages.count())
+        };
+        let answered = index(sequences.start)..index(sequences.end);
+        let mut rest = Vec::new();
+        let all = 0..self.messages.count();
+        let before = match &self.unanswered {
+            Unanswered::All => std::slice::from_ref(&all),
+            Unanswered::Some(ranges) => ranges.as_slice(),
+        };
+        for range in before {
+            let both = range.start.max(answered.start)..range.end.min(answered.end);
+            if both.is_empty() {
+                rest.push(range.clone());
+                continue;
+            }
+            let outcome = outcome(self.first_sequence + u64::from(both.start));
+            resolved.push(self.resolution(&both, outcome));
+            let outside = [range.start..both.start, both.end..range.end];
+            rest.extend(outside.into_iter().filter(|part| !part.is_empty()));
+        }
+        self.unanswered = Unanswered::Some(rest);
+    }
+
+    /// Fails all unresolved messages with `error`.
+    pub(super) fn give_up(&mut self, error: &Error, resolved: &mut Resolutions) {
+        let all = self.first_sequence..self.end_sequence();
+        self.answer(all, &|_| Outcome::Failed(Box::new(error.clone())), resolved);
+    }
+
+    fn resolution(&self, messages: &Range<u32>, outcome: Outcome) -> Resolution {
+        Resolution {
+            state: Arc::clone(&self.state),
+            messages: self.base + messages.start..self.base + messages.end,
+            outcome,
+        }
+    }
+
+    /// Splits off the messages from `sequence` on as a new batch, and leaves this one fully
+    /// resolved. Returns `None` if `sequence` is not inside the batch or an earlier message is
+    /// unresolved; the batch must then be resent whole.
+    pub(super) fn split_off_unanswered(&mut self, sequence: u64) -> Option<Pending> {
+        let at = u32::try_from(sequence.checked_sub(self.first_sequence)?).ok()?;
+        if at == 0 || at >= self.messages.count() {
+            return None;
+        }
+        let Unanswered::Some(ranges) = &self.unanswered else { return None };
+        if ranges.iter().any(|range| range.start < at) {
+            return None;
+        }
+        let unanswered = ranges.iter().map(|range| range.start - at..range.end - at).collect();
+        let (front, back) = split(&self.messages, at);
+        let rest = Pending {
+            state: Arc::clone(&self.state),
+            messages: back,
+            deadline: self.deadline,
+            first_sequence: sequence,
+            base: self.base + at,
+            unanswered: Unanswered::Some(unanswered),
+        };
+        self.messages = front;
+        self.unanswered = Unanswered::Some(Vec::new());
+        Some(rest)
+    }
+}
+
+/// Splits encoded messages after the first `at`, without copying.
+fn split(messages: &EncodedMessages, at: u32) -> (EncodedMessages, EncodedMessages) {
+    let bytes = messages.bytes();
+    let cut = messages.ranges().take(at as usize).last().map_or(0, |range| range.end);
+    let rest = messages.count() - at;
+    (EncodedMessages::new(bytes.slice(..cut), at), EncodedMessages::new(bytes.slice(cut..), rest))
+}

@@ -1,0 +1,421 @@
+//! The send queue of one producer on one partition: a state machine without I/O or a clock.
+//!
+//! ```text
+//!  put ─▶ [open batch] ─▶ [sealed, not sent] ─▶ [in flight] ─▶ resolved
+//!                               ▲                    │
+//!                               └────── resend ◀─────┘
+//! ```
+//!
+//! A batch gets its sequence numbers when it is first sent. A batch that the broker may have seen
+//! keeps its boundaries, and also its numbers unless the broker reports that nothing from there on
+//! is stored.
+//!
+//! Invariant: sent sequence numbers have no gaps, and each message is resolved exactly once.
+//!
+//! ```text
+//!  put ─▶ [open batch] ─▶ [sealed, not sent] ─▶ [under way] ─▶ answered
+//!                               ▲                    │
+//!                               └──── sent again ◀───┘
+//! ```
+
+mod answers;
+
+use super::batch::{Budget, Pending, Resolutions, buffer};
+use super::receipt::{BatchState, Receipt};
+use crate::error::{Error, Trouble};
+use crate::message::Place;
+use bytes::BytesMut;
+use danube_core::prefetch::Lines;
+use danube_wire::proto::stream::ProducerOpened;
+use danube_wire::stream::{Batch, EncodedMessages, Message};
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Number of in-flight batches at which a partial batch is held back until a response arrives, so
+/// that many small publishes merge into a few large batches.
+const SMALL_BATCHES_UNDER_WAY_MAX: usize = 4;
+/// Maximum size in bytes of the protobuf tag and length that precede a message.
+const DELIMITER_LEN_MAX: usize = 6;
+/// Minimum backoff before resending after a retryable refusal.
+const RESEND_PAUSE_MIN: Duration = Duration::from_millis(5);
+
+/// The batching limits and the publish timeout of a producer.
+#[derive(Debug, Clone)]
+pub(crate) struct Limits {
+    pub(crate) batch_messages_max: u32,
+    pub(crate) batch_bytes_max: usize,
+    pub(crate) linger: Duration,
+    /// Maximum time from the publish call to the broker's response.
+    pub(crate) timeout: Duration,
+}
+
+/// The flow-control window that the broker grants to a producer.
+#[derive(Debug, Clone, Copy)]
+struct Window {
+    batches: usize,
+    bytes: u64,
+    message_bytes_max: u64,
+}
+
+/// The batch that is currently being filled.
+#[derive(Debug)]
+struct Open {
+    buffer: BytesMut,
+    count: u32,
+    state: Arc<BatchState>,
+    /// Time at which the first message was added.
+    since: Instant,
+}
+
+/// Resend state after a refusal. Nothing is sent before `until`; then a single probe batch is sent
+/// and must be resolved first, so that responses to earlier sends cannot be mistaken for responses
+/// to the resend.
+#[derive(Debug, Clone)]
+struct Hold {
+    until: Instant,
+    /// Sequence numbers of the probe batch, once it is sent.
+    probe: Option<Range<u64>>,
+}
+
+impl Hold {
+    /// Returns whether `sequence` belongs to the probe batch.
+    fn is_probe(&self, sequence: u64) -> bool {
+        self.probe.as_ref().is_some_and(|probe| probe.contains(&sequence))
+    }
+}
+
+/// The action that the send queue's owner must take after a response or a timeout.
+#[derive(Debug)]
+pub(super) enum Next {
+    /// No action is needed.
+    Go,
+    /// Reopen the producer, to learn from the broker which messages are stored.
+    Reopen(Trouble),
+    /// The producer has failed permanently.
+    Over(Error),
+}
+
+/// Batches a partition's outgoing messages and tracks them until they are acknowledged.
+#[derive(Debug)]
+pub(super) struct Queue {
+    /// Description of the producer, for error messages.
+    who: String,
+    limits: Limits,
+    window: Window,
+    place: Arc<Place>,
+    schema: Option<(u64, u32)>,
+    warning: Option<String>,
+    /// The batch being filled. It is allocated on the first message, so an idle producer holds no
+    /// buffer.
+    open: Option<Open>,
+    /// Size in bytes of the previous batch, used to size the next buffer.
+    last_len: usize,
+    batches: VecDeque<Pending>,
+    /// Number of batches at the front of `batches` that are in flight.
+    under_way: usize,
+    under_way_bytes: u64,
+    next_sequence: u64,
+    /// Encoded size of all unresolved messages.
+    bytes: u64,
+    /// Whether the producer is open on a broker.
+    is_attached: bool,
+    hold: Option<Hold>,
+    /// Reason for the last retryable refusal. Cleared by the next ack.
+    refusal: Option<String>,
+    over: Option<Error>,
+    resolved: Resolutions,
+}
+
+impl Queue {
+    pub(super) fn new(who: String, topic: Arc<str>, limits: Limits) -> Queue {
+        let place = Place { topic, producer_id: 0, broker_url: String::new() };
+        Queue {
+            who,
+            limits,
+            window: Window { batches: 1, bytes: 0, message_bytes_max: u64::MAX },
+            place: Arc::new(place),
+            schema: None,
+            warning: None,
+            open: None,
+            last_len: 0,
+            batches: VecDeque::new(),
+            under_way: 0,
+            under_way_bytes: 0,
+            next_sequence: 1,
+            bytes: 0,
+            is_attached: false,
+            hold: None,
+            refusal: None,
+            over: None,
+            resolved: Resolutions::new(),
+        }
+    }
+
+    /// Takes the outcomes recorded since the last call. Deliver them after releasing the queue's
+    /// lock.
+    pub(super) fn resolutions(&mut self) -> Resolutions {
+        std::mem::take(&mut self.resolved)
+    }
+
+    /// Returns the cache lines that an ack of the oldest batch will touch.
+    pub(super) fn lines(&self) -> [Lines; 2] {
+        [Lines::counts(&self.place), self.batches.front().map(Lines::of).unwrap_or_default()]
+    }
+
+    /// Returns the broker's warning from the last attach, if any.
+    pub(super) fn warning(&self) -> Option<&str> {
+        self.warning.as_deref()
+    }
+
+    /// Returns the schema id and version that the broker assigned.
+    pub(super) fn schema(&self) -> Option<(u64, u32)> {
+        self.schema
+    }
+
+    /// Returns whether a linger time is configured.
+    pub(super) fn lingers(&self) -> bool {
+        !self.limits.linger.is_zero()
+    }
+
+    /// Returns whether [`may_send`](Self::may_send) depends on the current time.
+    pub(super) fn waits_for_time(&self) -> bool {
+        self.lingers() || self.hold.is_some()
+    }
+
+    /// Returns whether no message is queued or in flight.
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty() && self.open.is_none()
+    }
+
+    /// Returns whether any batch is in flight.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.under_way > 0
+    }
+
+    /// Returns whether a sealed batch is waiting to be sent.
+    pub(super) fn has_sealed(&self) -> bool {
+        self.under_way < self.batches.len()
+    }
+
+    /// Adds `message` to the open batch. Returns `None` if the flow-control window is full.
+    ///
+    /// # Errors
+    /// Fails if the message is too large or the producer has failed permanently.
+    pub(super) fn put(
+        &mut self,
+        message: &Message<'_>,
+        now: impl FnOnce() -> Instant,
+    ) -> Result<Option<Receipt>, Error> {
+        if let Some(error) = &self.over {
+            return Err(error.clone());
+        }
+        let message = Message { schema: message.schema.or(self.schema), ..*message };
+        let len = message.encoded_len() as u64;
+        if len > self.window.message_bytes_max {
+            let reason = format!(
+                "a message of `{len}` bytes is larger than {}, the broker's size limit; \
+                 split it, or publish a reference to it",
+                self.window.message_bytes_max
+            );
+            return Err(Error::refused(danube_core::FaultKind::Invalid, &self.who, reason));
+        }
+        if self.bytes > 0 && self.bytes + len > self.window.bytes {
+            return Ok(None);
+        }
+        let open = self.open.get_or_insert_with(|| {
+            let buffer = buffer(self.last_len.max(len as usize + DELIMITER_LEN_MAX));
+            Open { buffer, count: 0, state: Arc::default(), since: now() }
+        });
+        let before = open.buffer.len();
+        EncodedMessages::put(&mut open.buffer, &message);
+        self.bytes += (open.buffer.len() - before) as u64;
+        let receipt = Receipt::new(Arc::clone(&open.state), open.count);
+        open.count += 1;
+        if open.count >= self.limits.batch_messages_max
+            || open.buffer.len() >= self.limits.batch_bytes_max
+        {
+            self.seal();
+        }
+        Ok(Some(receipt))
+    }
+
+    /// Seals the open batch so that it is sent without lingering, and returns the states of all
+    /// unresolved batches.
+    pub(super) fn flush(&mut self) -> Vec<Arc<BatchState>> {
+        self.seal();
+        self.batches.iter().map(|batch| Arc::clone(&batch.state)).collect()
+    }
+
+    fn seal(&mut self) {
+        let Some(Open { buffer, count, state, since }) = self.open.take() else { return };
+        state.sealed(count);
+        self.last_len = buffer.len().min(self.limits.batch_bytes_max);
+        let messages = EncodedMessages::new(buffer.freeze(), count);
+        self.batches.push_back(Pending::new(state, messages, since + self.limits.timeout));
+    }
+
+    /// Appends the batches that may be sent now to `out`, until `budget` is used up. Returns
+    /// whether the budget held any back.
+    pub(super) fn take(
+        &mut self,
+        producer: u32,
+        now: Instant,
+        budget: &mut Budget,
+        out: &mut Vec<Batch>,
+    ) -> bool {
+        while self.may_send(now) {
+            if budget.is_used_up() {
+                return true;
+            }
+            if self.under_way == self.batches.len() {
+                self.seal();
+            }
+            let batch = &mut self.batches[self.under_way];
+            if batch.first_sequence == 0 {
+                batch.first_sequence = self.next_sequence;
+            }
+            self.next_sequence = self.next_sequence.max(batch.end_sequence());
+            budget.spend(batch.messages.bytes().len());
+            if let Some(hold) = &mut self.hold {
+                hold.probe = Some(batch.first_sequence..batch.end_sequence());
+            }
+            out.push(Batch {
+                producer,
+                first_sequence: batch.first_sequence,
+                messages: batch.messages.clone(),
+            });
+            self.under_way += 1;
+            self.under_way_bytes += batch.messages.bytes().len() as u64;
+        }
+        false
+    }
+
+    /// Returns whether [`take`](Self::take) would yield a batch.
+    pub(super) fn may_send(&self, now: Instant) -> bool {
+        let held = self.hold.as_ref().is_some_and(|hold| hold.probe.is_some() || now < hold.until);
+        if !self.is_attached || held {
+            return false;
+        }
+        let len = match (self.batches.get(self.under_way), &self.open) {
+            (Some(batch), _) => batch.len(),
+            (None, Some(open)) if self.is_ready(open, now) => open.buffer.len() as u64,
+            (None, _) => return false,
+        };
+        let fits = self.under_way_bytes + len <= self.window.bytes;
+        self.under_way == 0 || (self.under_way < self.window.batches && fits)
+    }
+
+    fn is_ready(&self, open: &Open, now: Instant) -> bool {
+        let lingered = self.limits.linger.is_zero() || now >= open.since + self.limits.linger;
+        lingered && self.under_way < SMALL_BATCHES_UNDER_WAY_MAX
+    }
+
+    /// Returns the next time after `now` at which a linger, a resend backoff or a publish timeout
+    /// expires.
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let oldest = self.batches.front().map(|batch| batch.deadline);
+        let open = self.open.as_ref().map(|open| open.since + self.limits.timeout);
+        let linger = self.open.as_ref().map(|open| open.since + self.limits.linger);
+        let hold = self.hold.as_ref().filter(|hold| hold.probe.is_none()).map(|hold| hold.until);
+        [oldest, open, linger, hold].into_iter().flatten().filter(|at| *at > now).min()
+    }
+
+    /// Handles a successful attach: applies the broker's window and prepares all unresolved batches
+    /// to be resent.
+    pub(super) fn attached(&mut self, opened: &ProducerOpened, broker_url: &str) {
+        self.window = Window {
+            batches: (opened.window_batches as usize).max(1),
+            bytes: opened.window_bytes,
+            message_bytes_max: match opened.message_bytes_max {
+                0 => u64::MAX,
+                max => max,
+            },
+        };
+        self.schema = opened.schema_id.zip(opened.schema_version);
+        self.warning.clone_from(&opened.warning);
+        self.place = Arc::new(Place {
+            topic: Arc::clone(&self.place.topic),
+            producer_id: opened.producer_id,
+            broker_url: broker_url.to_owned(),
+        });
+        (self.under_way, self.under_way_bytes, self.hold) = (0, 0, None);
+        self.is_attached = true;
+        let stored = opened.last_sequence;
+        let seen = self.batches.iter().position(|b| !(1..=stored).contains(&b.first_sequence));
+        let fresh = seen.unwrap_or(self.batches.len());
+        let kept_end = self.batches.iter().take(fresh).map(Pending::end_sequence).max();
+        self.next_sequence = kept_end.unwrap_or(0).max(stored + 1);
+        self.renumber(fresh, self.next_sequence);
+    }
+
+    /// Stops sending after the session is lost. Unresolved batches are kept for the next attach.
+    pub(super) fn detached(&mut self) {
+        self.is_attached = false;
+        (self.under_way, self.under_way_bytes, self.hold) = (0, 0, None);
+    }
+
+    /// Renumbers the previously sent batches from index `from` on, consecutively from `sequence`.
+    fn renumber(&mut self, from: usize, mut sequence: u64) {
+        for batch in self.batches.range_mut(from..).take_while(|b| b.first_sequence > 0) {
+            batch.first_sequence = sequence;
+            sequence = batch.end_sequence();
+        }
+    }
+
+    fn remove(&mut self, at: usize) -> Pending {
+        let batch = self.batches.remove(at).expect("the batch index is in range");
+        self.bytes -= batch.len();
+        if self.hold.as_ref().is_some_and(|hold| hold.is_probe(batch.first_sequence)) {
+            self.hold = None;
+        }
+        if at < self.under_way {
+            self.under_way -= 1;
+            self.under_way_bytes -= batch.len();
+        }
+        batch
+    }
+
+    /// Fails the messages whose publish timeout has expired.
+    pub(super) fn expire(&mut self, now: Instant) -> Next {
+        // Include the last refusal, so that the caller learns the cause of the timeout.
+        let why = self.refusal.as_ref().map(|why| format!(" (last refused: {why})"));
+        let why = why.unwrap_or_default();
+        let doing = format!("publish by {} (the message may or may not be stored){why}", self.who);
+        let error = Error::Timeout { doing, after: self.limits.timeout };
+        if self.open.as_ref().is_some_and(|open| now >= open.since + self.limits.timeout) {
+            self.seal();
+        }
+        let mut leaves_a_gap = false;
+        let mut at = 0;
+        while at < self.batches.len() {
+            if now < self.batches[at].deadline {
+                at += 1;
+                continue;
+            }
+            let is_refused = at >= self.under_way || self.hold.is_some();
+            let mut batch = self.remove(at);
+            batch.give_up(&error, &mut self.resolved);
+            leaves_a_gap |= is_refused && batch.first_sequence > 0;
+        }
+        match leaves_a_gap && self.is_attached {
+            true => Next::Reopen(self.gave_up()),
+            false => Next::Go,
+        }
+    }
+
+    /// Fails all pending messages, and all future ones, with `error`.
+    pub(super) fn fail(&mut self, error: Error) {
+        self.seal();
+        self.is_attached = false;
+        while !self.batches.is_empty() {
+            let mut batch = self.remove(0);
+            batch.give_up(&error, &mut self.resolved);
+        }
+        self.over.get_or_insert(error);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,26 @@
+//! Types shared by the uploader and the write buffer.
+
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// How much of the journal has been uploaded to the object store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Shipped {
+    /// Log sequence number of the first frame that cannot yet be restored from the object store.
+    pub end: u64,
+    /// Number of log objects uploaded.
+    pub objects: u64,
+    /// Total bytes uploaded, including packs, segments and checkpoints.
+    pub bytes: u64,
+    /// Everything written before this instant can be restored from the object store. `None` until
+    /// the log is restorable.
+    pub safe_at: Option<Instant>,
+    /// Backpressure threshold, in total bytes journaled. Beyond it, so much data follows the newest
+    /// remote checkpoint that a failover would be slow, and writers must wait for uploads. `None`
+    /// for a log that does not fail over.
+    pub backed_up_at: Option<u64>,
+}
+
+/// Callback that returns the serialized catalog if it has changed since the last call, or always if
+/// the argument is `true`. It runs on a blocking thread and may be slow.
+pub type Beside = Arc<dyn Fn(bool) -> Option<Vec<u8>> + Send + Sync>;
