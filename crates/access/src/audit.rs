@@ -7,20 +7,12 @@
 //! Law: no administrative change is made while the log cannot be written. Denials never fill the disk: above
 //! so many in a second they are counted.
 
-
-use danube_catalog::audit_topic;
-use danube_catalog::change::CreateTopic;
-use danube_core::name::ProducerName;
-use danube_core::text::message;
-use danube_core::{Delivery, Fault, FaultKind, Intent, Offset, ProducerId, TopicName, WallMs};
-use danube_keys::{AuditEntry, Chain};
-use danube_store::ReadLimit;
-use danube_wire::proto::danube::StreamMessage;
-use danube_wire::record::{self, Record};
+use danube_core::{Fault, WallMs};
+use danube_keys::AuditEntry;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
 use tokio::sync::{mpsc, oneshot};
 
 /// Entries that may wait for the log.
@@ -34,7 +26,7 @@ type Wanted = (AuditEntry, oneshot::Sender<Result<(), Fault>>);
 /// Where calls hand in what happened.
 pub struct Audit {
     entries: mpsc::Sender<Wanted>,
-    
+
     denials: Mutex<Denials>,
     /// The last line was not written.
     is_failing: Arc<AtomicBool>,
@@ -70,7 +62,6 @@ impl Denials {
         Some(std::mem::take(&mut self.missed))
     }
 }
-
 
 impl Audit {
     /// Returns the end for callers and the end for the task that writes the audit topic.
@@ -117,12 +108,6 @@ impl Audit {
         self.is_failing.load(Relaxed)
     }
 }
-
-
-
-
-
-
 
 #[cfg(test)]
 mod tests {

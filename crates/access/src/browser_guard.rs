@@ -4,7 +4,6 @@
 //! DNS name at a loopback address and read the responses (DNS rebinding); `Host` gives that away.
 //! Listeners on other addresses accept every name, since proxies and scrapers use their own.
 
-
 use axum::Router;
 use axum::extract::Request;
 use axum::http::uri::Authority;
@@ -39,7 +38,8 @@ impl BrowserGuard {
 
     /// Makes a guard that also accepts the names that the broker advertises.
     pub fn allowing(self, urls: &[String]) -> BrowserGuard {
- let advertised = urls.iter().filter_map(|url| host_of(url.rsplit("://").next()?.trim_end_matches('/')));
+        let advertised =
+            urls.iter().filter_map(|url| host_of(url.rsplit("://").next()?.trim_end_matches('/')));
         BrowserGuard { names: self.names.iter().cloned().chain(advertised).collect(), ..self }
     }
 

@@ -12,10 +12,8 @@
 
 mod handshakes;
 
-
-
-use danube_broker_telemetry::metrics::{ADDRESSES, FAILURES};
 use crate::peer::{Peer, Peers, Present};
+use danube_broker_telemetry::metrics::{ADDRESSES, FAILURES};
 use futures::{Stream, StreamExt, stream};
 use handshakes::{Failure, Failures, Handshakes};
 use parking_lot::Mutex;
@@ -60,7 +58,6 @@ const GREETING_LEN: usize = 24;
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The part of the seats that connections of one network may have which did not bring one yet.
 const PART: usize = 8;
-
 
 /// Connections of each address: of clients, of administrators, and for HTTP.
 #[derive(Debug)]
@@ -232,11 +229,7 @@ pub struct Door {
 }
 
 impl Door {
-    pub fn new(
-        listener: TcpListener,
-        seats: &Arc<Seats>,
-        tls: Option<Arc<ServerConfig>>,
-    ) -> Door {
+    pub fn new(listener: TcpListener, seats: &Arc<Seats>, tls: Option<Arc<ServerConfig>>) -> Door {
         let incoming = TcpIncoming::from(listener);
         let incoming = incoming.with_nodelay(Some(true)).with_keepalive(Some(KEEPALIVE));
         let handshakes = tls.map(|tls| Handshakes::new(tls, seats));

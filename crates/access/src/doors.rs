@@ -5,8 +5,6 @@
 //! serves is told where that is, in the protocol that they speak; and so is whoever comes without TLS to
 //! an address that speaks it.
 
-
-use danube_broker_node::Addresses;
 use crate::peer::Peer;
 use axum::Router;
 use axum::body::Body;
@@ -14,6 +12,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
+use danube_broker_node::Addresses;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;

@@ -11,8 +11,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 /// The calls that are also served without TLS, because the gRPC probes of Kubernetes have none.
-pub const PATHS: [&str; 2] =
-    ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
+pub const PATHS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 /// How often `Watch` reads the readiness.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Largest request, in bytes. A request holds one service name.

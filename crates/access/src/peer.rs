@@ -5,8 +5,8 @@
 //!
 //! Law: a peer is on the list as long as its connection is open.
 
-use danube_broker_telemetry::Clock;
 use crate::quota::{Connected, Quotas};
+use danube_broker_telemetry::Clock;
 use danube_catalog::security::Principal;
 use danube_core::{ConsumerId, Fault, ProducerId, SubscriptionName, TopicId, WallMs};
 use danube_keys::CertificateDer;

@@ -1,22 +1,20 @@
 //! How a call of any service is answered: one function per method, and one place where a refusal
 //! becomes a status and every answered call is counted.
 
-
-use danube_core::Fault;
-use danube_wire::status::{code_name, to_status};
-use tonic::{Response, Status};
-
 use danube_broker_access::AccessControl;
 use danube_broker_cluster::gateway::Gateway;
 use danube_broker_telemetry::metrics::Metrics;
+use danube_core::Fault;
+use danube_wire::status::{code_name, to_status};
 use std::sync::Arc;
+use tonic::{Response, Status};
 
 /// What every RPC passes through: routing to the topic's owner, access control, and the call counter.
 #[derive(Clone)]
 pub struct Dispatcher {
-pub gateway: Arc<Gateway>,
-pub access: Arc<AccessControl>,
-pub metrics: Arc<Metrics>,
+    pub gateway: Arc<Gateway>,
+    pub access: Arc<AccessControl>,
+    pub metrics: Arc<Metrics>,
 }
 
 /// Counts a call and turns its refusal into a status.
@@ -135,9 +133,14 @@ macro_rules! routed {
     ($this:ident, $service:literal, $method:ident, $given:ident, |$admitted:ident, $request:ident| $call:expr) => {{
         const ACCESS: danube_catalog::access::Access =
             danube_catalog::access::of_method($service, stringify!($method));
-        danube_broker_cluster::gateway::serve(&$this.dispatcher.gateway, &ACCESS, $given, move |$request| {
-            crate::answer::admitted!($this, $service, $method, $request, |$admitted| $call)
-        })
+        danube_broker_cluster::gateway::serve(
+            &$this.dispatcher.gateway,
+            &ACCESS,
+            $given,
+            move |$request| {
+                crate::answer::admitted!($this, $service, $method, $request, |$admitted| $call)
+            },
+        )
     }};
 }
 pub(crate) use routed;
@@ -148,11 +151,19 @@ macro_rules! admitted {
         Box::pin(async move {
             const ACCESS: danube_catalog::access::Access =
                 danube_catalog::access::of_method($service, stringify!($method));
-            let question = danube_broker_access::guard::Question::of(&$this.dispatcher.access, &$request);
-            let result = match danube_broker_access::guard::admit(&$this.dispatcher.access, &ACCESS, question).await {
+            let question =
+                danube_broker_access::guard::Question::of(&$this.dispatcher.access, &$request);
+            let result = match danube_broker_access::guard::admit(
+                &$this.dispatcher.access,
+                &ACCESS,
+                question,
+            )
+            .await
+            {
                 Ok($admitted) => {
                     let call = $call;
-                    danube_broker_access::guard::noted(&$this.dispatcher.access, $admitted, call).await
+                    danube_broker_access::guard::noted(&$this.dispatcher.access, $admitted, call)
+                        .await
                 }
                 Err(fault) => Err(fault),
             };

@@ -5,17 +5,15 @@
 //!
 //! Law: nothing here changes anything that is kept, and nothing here waits for a topic or a disk.
 
-
-
 use crate::status::BrokerStatus;
-use danube_broker_access::AccessControl;
-use danube_broker_access::doors::METRICS;
-use danube_broker_access::guard::{Question, admit};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use danube_broker_access::AccessControl;
+use danube_broker_access::doors::METRICS;
+use danube_broker_access::guard::{Question, admit};
 use danube_catalog::access;
 use danube_core::FaultKind;
 use std::sync::Arc;
@@ -24,7 +22,10 @@ use std::sync::Arc;
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Clone)]
-struct HttpDeps { status: Arc<BrokerStatus>, access: Arc<AccessControl> }
+struct HttpDeps {
+    status: Arc<BrokerStatus>,
+    access: Arc<AccessControl>,
+}
 
 /// Returns the routes `/healthz`, `/readyz` and `/metrics`.
 pub fn router(status: Arc<BrokerStatus>, access: Arc<AccessControl>) -> Router {
@@ -34,7 +35,6 @@ pub fn router(status: Arc<BrokerStatus>, access: Arc<AccessControl>) -> Router {
         .route(METRICS, get(metrics))
         .with_state(HttpDeps { status, access })
 }
-
 
 async fn ready(State(deps): State<HttpDeps>) -> impl IntoResponse {
     match deps.status.why_not_ready() {

@@ -4,9 +4,9 @@ mod native;
 
 pub use native::NativeSchemas;
 
+use crate::answer::{Dispatcher, attributed, unary};
 use danube_broker_registry::Schemas;
 use danube_broker_registry::{check, compatibility, delete, get, register, topic_config};
-use crate::answer::{Dispatcher, attributed, unary};
 use danube_wire::proto::danube_schema as proto;
 use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistry;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Registry {
     dispatcher: Dispatcher,
-deps: Arc<Schemas>,
+    deps: Arc<Schemas>,
 }
 
 impl Registry {

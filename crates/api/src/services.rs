@@ -2,7 +2,6 @@
 
 use crate::status::BrokerStatus;
 use danube_broker_access::health::Readiness;
-
 use std::convert::Infallible;
 use std::sync::Arc;
 use tonic::body::Body;
@@ -72,4 +71,3 @@ impl Services {
             .add_service(v1alpha.max_decoding_message_size(REFLECTION_REQUEST_LEN_MAX))
     }
 }
-

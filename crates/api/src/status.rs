@@ -1,31 +1,31 @@
 //! The state of the broker as a whole: its readiness and its broker-wide metrics.
 
-use danube_broker_telemetry::metrics::{Figures, HISTORY_PAUSE, Process, Selector, Told};
-use danube_core::WallMs;
-use danube_core::position::Rfc3339;
-use danube_store::Failing;
-use danube_broker_node::CatalogClient;
-use danube_broker_node::Availability;
-use danube_broker_topics::Topics;
 use danube_broker_access::connections::Connections;
+use danube_broker_node::Availability;
+use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
-use danube_store::Store;
-use tokio_util::sync::CancellationToken;
-use std::sync::Arc;
+use danube_broker_telemetry::metrics::{Figures, HISTORY_PAUSE, Process, Selector, Told};
+use danube_broker_topics::Topics;
+use danube_core::WallMs;
+use danube_core::position::Rfc3339;
 use danube_keys::TlsServer;
+use danube_store::Failing;
+use danube_store::Store;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// Collects readiness and broker-wide metrics from the parts of the broker.
 pub struct BrokerStatus {
-pub catalog: CatalogClient,
-pub store: Arc<Store>,
-pub topics: Arc<Topics>,
-pub availability: Arc<Availability>,
-pub connections: Arc<Connections>,
-pub metrics: Arc<Metrics>,
-pub tls: Option<TlsServer>,
-pub clock: Clock,
-pub stopping: CancellationToken,
+    pub catalog: CatalogClient,
+    pub store: Arc<Store>,
+    pub topics: Arc<Topics>,
+    pub availability: Arc<Availability>,
+    pub connections: Arc<Connections>,
+    pub metrics: Arc<Metrics>,
+    pub tls: Option<TlsServer>,
+    pub clock: Clock,
+    pub stopping: CancellationToken,
 }
 
 impl BrokerStatus {
@@ -80,7 +80,7 @@ impl BrokerStatus {
     }
 
     /// Everything counted, as OpenMetrics text.
-    pub(crate) fn scrape(&self) -> String {
+    pub fn scrape(&self) -> String {
         self.metrics.render(self.figures(), self.clock.elapsed(), Clock::wall())
     }
 
@@ -89,15 +89,20 @@ impl BrokerStatus {
         self.metrics.tell((self.figures(), self.clock.elapsed(), now), selectors, since)
     }
 
-/// Returns why the broker is not ready, or `None` if it is.
-pub(crate) fn why_not_ready(self: &Arc<Self>) -> Option<String> {
-    if self.stopping.is_cancelled() {
-        return Some("stopping".to_owned());
+    /// Returns why the broker is not ready, or `None` if it is.
+    pub(crate) fn why_not_ready(self: &Arc<Self>) -> Option<String> {
+        if self.stopping.is_cancelled() {
+            return Some("stopping".to_owned());
+        }
+        let cut_off = || self.availability.why_presumed_dead().map(str::to_owned);
+        // Alone it serves what there is; in a cluster it would send calls to owners of the past.
+        let stale = || {
+            self.catalog
+                .meta()
+                .failure()
+                .filter(|_| self.catalog.in_cluster())
+                .map(|it| it.message.clone())
+        };
+        self.log_failing().or_else(stale).or_else(cut_off)
     }
-    let cut_off = || self.availability.why_presumed_dead().map(str::to_owned);
-    // Alone it serves what there is; in a cluster it would send calls to owners of the past.
-    let stale =
-        || self.catalog.meta().failure().filter(|_| self.catalog.in_cluster()).map(|it| it.message.clone());
-    self.log_failing().or_else(stale).or_else(cut_off)
-}
 }

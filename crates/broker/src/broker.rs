@@ -8,60 +8,35 @@
 //! Law: whatever was acknowledged before a stop is there after it, and a stop ends within
 //! five seconds.
 
+use crate::cluster;
 use crate::error::STOP_TIMEOUT;
 use crate::error::{StartError, StopError};
+use crate::inside::{self, Inside};
 use crate::listeners::Listeners;
+use crate::options::BrokerOptions;
 use crate::parts::{Opened, Parts};
 use crate::serve::Servers;
+use danube_broker_access::connections::{self};
 use danube_broker_cluster::{drain, register};
-use danube_broker_telemetry::Clock;
-use crate::cluster;
-use danube_broker_access::connections::{self, Connections, Door, Seats};
-
-use danube_broker_node::data_dir;
-use danube_broker_access::doors;
-use danube_broker_access::health;
-
-use crate::inside::{self, Called, Inside};
 use danube_broker_node::Addresses;
-use crate::options::BrokerOptions;
-use danube_broker_access::peer::{self, Peer};
-
+use danube_broker_node::data_dir;
+use danube_broker_telemetry::Clock;
 use danube_catalog::change::{
     AcceptLog, Change, CreateNamespace, OpenLog, Outcome, StartIncarnation, TASKS_LEVEL,
     UNACKED_MESSAGES_MAX, UseTasks,
 };
 use danube_core::{Fault, FaultKind, Incarnation, NamespaceName};
-use danube_keys::TlsServer;
-use danube_meta::{Meta, MetaError, MetaOptions};
+use danube_meta::{Meta, MetaOptions};
 use danube_store::disk::OsDisk;
-use danube_store::started::{self, Apart, Started};
-use danube_store::{CloseError, OpenError, RecoveryProgress, Store, StoreOptions};
+use danube_store::started::{self, Started};
+use danube_store::{RecoveryProgress, Store, StoreOptions};
 use danube_tier::AwayDisk;
-use danube_wire::limit::REQUEST_LEN_MAX;
-use danube_wire::proto::control::control_server::ControlServer;
-use danube_wire::proto::danube::consumer_service_server::ConsumerServiceServer;
-use danube_wire::proto::danube::discovery_server::DiscoveryServer;
-use danube_wire::proto::danube::health_check_server::HealthCheckServer;
-use danube_wire::proto::danube::producer_service_server::ProducerServiceServer;
-use danube_wire::proto::danube::storage_service_server::StorageServiceServer;
-use danube_wire::proto::danube_admin::broker_admin_server::BrokerAdminServer;
-use danube_wire::proto::danube_admin::cluster_admin_server::ClusterAdminServer;
-use danube_wire::proto::danube_admin::namespace_admin_server::NamespaceAdminServer;
-use danube_wire::proto::danube_admin::security_admin_server::SecurityAdminServer;
-use danube_wire::proto::danube_admin::topic_admin_server::TopicAdminServer;
-use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistryServer;
-use danube_wire::proto::stream::schemas_server::SchemasServer;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
-use tonic::transport::Server;
-use tower::util::MapRequestLayer;
 
 /// Pause between the end of all streams and the end of the connections. An official consumer opens
 /// its stream again at once; met by the end of the connection, it would get CANCELLED from its own
@@ -70,12 +45,10 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(250);
 /// How long connections may take to drain when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-
-
 /// A running broker.
 pub struct Broker {
     parts: Arc<Parts>,
-addresses: Addresses,
+    addresses: Addresses,
     servers: JoinSet<()>,
     stop: CancellationToken,
 }
@@ -107,21 +80,22 @@ impl Broker {
         let mut listeners = Listeners::bind(&options).await?;
         make_dir(&options.data_dir)?;
         let (meta, membership) = match (&options.cluster, listeners.raft.take()) {
-(Some(cluster), Some(listener)) => {
-let public = [&listeners.broker, &listeners.http];
-let (meta, membership) = cluster::join(&options, cluster, listener, public, &mut progress).await?;
-(meta, Some(membership))
-}
-_ => (Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?, None),
-};
-let addresses = listeners.addresses;
-let broker_url = broker_url(&options, addresses.broker);
-if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {
-let raft = membership.raft_address.clone();
-let advertised = cluster::advertised_addresses(&options, addresses, &broker_url, raft);
-register(&meta, cluster, advertised).await?;
-}
-let log_dir = options.log_dir();
+            (Some(cluster), Some(listener)) => {
+                let public = [&listeners.broker, &listeners.http];
+                let (meta, membership) =
+                    cluster::join(&options, cluster, listener, public, &mut progress).await?;
+                (meta, Some(membership))
+            }
+            _ => (Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?, None),
+        };
+        let addresses = listeners.addresses;
+        let broker_url = broker_url(&options, addresses.broker);
+        if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {
+            let raft = membership.raft_address.clone();
+            let advertised = cluster::advertised_addresses(&options, addresses, &broker_url, raft);
+            register(&meta, cluster, advertised).await?;
+        }
+        let log_dir = options.log_dir();
         let found = Started::read(&OsDisk, &log_dir)?;
         let view = meta.view();
         started::check(&log_dir, found, view.incarnation(), view.log_opened_by(meta.node()))?;
@@ -144,23 +118,28 @@ let log_dir = options.log_dir();
         if options.cluster.is_none() && meta.view().level() < TASKS_LEVEL {
             meta.propose(UseTasks {}, Clock::wall()).await?;
         }
-        let opened = Opened { meta, store, disk: Some(disk), incarnation, membership, addresses, broker_url };
-let parts = Parts::start(&options, opened);
-crate::restore::settle(&log_dir, &parts.catalog, &parts.storage, progress).await;
-cluster::start_tasks(&options, &parts);
+        let opened = Opened {
+            meta,
+            store,
+            disk: Some(disk),
+            incarnation,
+            membership,
+            addresses,
+            broker_url,
+        };
+        let parts = Parts::start(&options, opened);
+        crate::restore::settle(&log_dir, &parts.catalog, &parts.storage, progress).await;
+        crate::cluster_tasks::start(&options, &parts);
 
-let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
-let topics = Arc::clone(&parts.topics);
-servers.spawn(async move { topics.load_waiting().await });
-let (channel, called) = inside::pair();
-let pages = pages(Inside { addresses, stopping: parts.stopping.clone(), channel });
-Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }.serve(listeners, called, pages);
-Ok(Broker { parts, addresses, servers, stop })
+        let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
+        let topics = Arc::clone(&parts.topics);
+        servers.spawn(async move { topics.load_waiting().await });
+        let (channel, called) = inside::pair();
+        let pages = pages(Inside { addresses, stopping: parts.stopping.clone(), channel });
+        Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }
+            .serve(listeners, called, pages);
+        Ok(Broker { parts, addresses, servers, stop })
     }
-
-
-
-
 
     /// What its parts share, for tests and benches that ask without a network.
     pub(crate) fn parts(&self) -> Arc<Parts> {
@@ -201,16 +180,12 @@ Ok(Broker { parts, addresses, servers, stop })
             self.servers.shutdown().await;
         }
         self.parts.finish_uploading().await;
-        let store = Arc::clone(&self.parts.store); let closed = tokio::task::spawn_blocking(move || store.close()).await;
+        let store = Arc::clone(&self.parts.store);
+        let closed = tokio::task::spawn_blocking(move || store.close()).await;
         self.parts.catalog.meta().close().await;
         closed.map_err(|error| StopError::Panic(error.to_string()))?.map_err(StopError::Log)
     }
 }
-
-
-
-
-
 
 fn check(options: &BrokerOptions) -> Result<(), StartError> {
     let window = options.dispatch.max_unacked_messages;

@@ -1,13 +1,11 @@
-//! Joins the cluster at start, and starts the background tasks of a cluster member.
+//! Joins the cluster when the broker starts.
 
 use crate::error::StartError;
 use crate::options::BrokerOptions;
-use crate::parts::Parts;
-use danube_broker_cluster::{ClusterOptions, Failovers, JoinError, Joining, Links, PeerGuard, SuffixRecovery, drain, retired, watch};
+use danube_broker_cluster::{ClusterOptions, JoinError, Joining, Links, PeerGuard};
 use danube_broker_node::Addresses;
 use danube_catalog::BrokerAddresses;
 use danube_meta::Meta;
-use futures::FutureExt;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -21,9 +19,18 @@ pub(crate) struct Membership {
 
 /// Opens the catalog as a member of a cluster. Until that is possible, `public` listeners answer
 /// with what the broker waits for.
-pub(crate) async fn join(options: &BrokerOptions, cluster: &ClusterOptions, listener: TcpListener, public: [&TcpListener; 2], progress: &mut (impl FnMut(String) + Send)) -> Result<(Meta, Membership), StartError> {
+pub(crate) async fn join(
+    options: &BrokerOptions,
+    cluster: &ClusterOptions,
+    listener: TcpListener,
+    public: [&TcpListener; 2],
+    progress: &mut (impl FnMut(String) + Send),
+) -> Result<(Meta, Membership), StartError> {
     let raft_address = raft_address(options, &listener)?;
-    let host = options.advertised_host().map_or_else(|| cluster.raft_addr.ip().to_string(), |host| host.trim_matches(['[', ']']).to_owned());
+    let host = options.advertised_host().map_or_else(
+        || cluster.raft_addr.ip().to_string(),
+        |host| host.trim_matches(['[', ']']).to_owned(),
+    );
     let links = Arc::new(Links::new(&options.security, host).map_err(StartError::Options)?);
     let guard = PeerGuard::new(Arc::clone(links.auth()));
     let joining = Joining {
@@ -45,7 +52,12 @@ pub(crate) async fn join(options: &BrokerOptions, cluster: &ClusterOptions, list
 }
 
 /// Returns the addresses under which the other brokers and their clients reach this broker.
-pub(crate) fn advertised_addresses(options: &BrokerOptions, at: Addresses, broker: &str, raft: String) -> BrokerAddresses {
+pub(crate) fn advertised_addresses(
+    options: &BrokerOptions,
+    at: Addresses,
+    broker: &str,
+    raft: String,
+) -> BrokerAddresses {
     let (scheme, host) = broker.split_once("://").unwrap_or(("http", broker));
     let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
     let url = |port| format!("{scheme}://{host}:{port}");
@@ -63,10 +75,7 @@ pub(crate) fn advertised_addresses(options: &BrokerOptions, at: Addresses, broke
 }
 
 /// Where others reach `listener`: on the host that clients are told, else where it is bound.
-fn raft_address(
-    options: &BrokerOptions,
-    listener: &TcpListener,
-) -> Result<String, StartError> {
+fn raft_address(options: &BrokerOptions, listener: &TcpListener) -> Result<String, StartError> {
     let bound = listener.local_addr();
     let bound = bound.map_err(|error| StartError::Options(error.to_string()))?;
     match options.advertised_host() {
@@ -76,34 +85,5 @@ fn raft_address(
              --advertised-addr HOST:PORT"
         ))),
         None => Ok(bound.to_string()),
-    }
-}
-
-/// Starts the background tasks of a cluster member. They end when the broker begins to stop.
-pub(crate) fn start_tasks(options: &BrokerOptions, parts: &Parts) {
-    let Parts { catalog, store, topics, transfers, availability, stopping, .. } = parts;
-    let Some(lease) = &parts.lease else { return };
-    let failovers = Failovers {
-        catalog: catalog.clone(),
-        store: Arc::clone(store),
-        storage: Arc::clone(&parts.storage),
-        transfers: Arc::clone(transfers),
-        incarnation: parts.incarnation,
-        scratch_dir: options.data_dir.join("failover"),
-        journal_file_bytes: options.storage.journal_file_bytes,
-        stopping: stopping.clone(),
-    };
-    let recovery = SuffixRecovery { catalog: catalog.clone(), store: Arc::clone(store), topics: Arc::clone(topics), transfers: Arc::clone(transfers) };
-    for task in [
-        watch::run(catalog.clone(), Arc::clone(availability)).boxed(),
-        Arc::clone(lease).run().boxed(),
-        Arc::new(failovers).run().boxed(),
-        Arc::new(recovery).run().boxed(),
-        Arc::clone(&parts.load).run().boxed(),
-        retired::run(catalog.clone()).boxed(),
-        drain::when_failing(catalog.clone(), Arc::clone(store)).boxed(),
-        drain::when_stalled(catalog.clone(), Arc::clone(store), Arc::clone(availability), Arc::clone(topics)).boxed(),
-    ] {
-        tokio::spawn(stopping.clone().run_until_cancelled_owned(task));
     }
 }

@@ -9,6 +9,7 @@
 
 mod broker;
 mod cluster;
+mod cluster_tasks;
 mod error;
 mod inside;
 mod listeners;

@@ -1,51 +1,10 @@
 //! Binds the ports of a broker.
 
 use crate::error::StartError;
-use danube_broker_cluster::{drain, register};
-use danube_broker_telemetry::Clock;
-use danube_broker_access::connections::{self, Connections, Door, Seats};
-use danube_broker_node::data_dir;
-use danube_broker_access::doors;
-use danube_broker_access::health;
-use crate::inside::{self, Called, Inside};
-use danube_broker_node::Addresses;
 use crate::options::BrokerOptions;
-use danube_broker_access::peer::{self, Peer};
-use danube_catalog::change::{
-    AcceptLog, Change, CreateNamespace, OpenLog, Outcome, StartIncarnation, TASKS_LEVEL,
-    UNACKED_MESSAGES_MAX, UseTasks,
-};
-use danube_core::{Fault, FaultKind, Incarnation, NamespaceName};
-use danube_keys::TlsServer;
-use danube_meta::{Meta, MetaError, MetaOptions};
-use danube_store::disk::OsDisk;
-use danube_store::started::{self, Apart, Started};
-use danube_store::{CloseError, OpenError, RecoveryProgress, Store, StoreOptions};
-use danube_tier::AwayDisk;
-use danube_wire::limit::REQUEST_LEN_MAX;
-use danube_wire::proto::control::control_server::ControlServer;
-use danube_wire::proto::danube::consumer_service_server::ConsumerServiceServer;
-use danube_wire::proto::danube::discovery_server::DiscoveryServer;
-use danube_wire::proto::danube::health_check_server::HealthCheckServer;
-use danube_wire::proto::danube::producer_service_server::ProducerServiceServer;
-use danube_wire::proto::danube::storage_service_server::StorageServiceServer;
-use danube_wire::proto::danube_admin::broker_admin_server::BrokerAdminServer;
-use danube_wire::proto::danube_admin::cluster_admin_server::ClusterAdminServer;
-use danube_wire::proto::danube_admin::namespace_admin_server::NamespaceAdminServer;
-use danube_wire::proto::danube_admin::security_admin_server::SecurityAdminServer;
-use danube_wire::proto::danube_admin::topic_admin_server::TopicAdminServer;
-use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistryServer;
-use danube_wire::proto::stream::schemas_server::SchemasServer;
+use danube_broker_node::Addresses;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
-use tonic::transport::Server;
-use tower::util::MapRequestLayer;
 
 pub(crate) struct Listeners {
     pub(crate) broker: TcpListener,

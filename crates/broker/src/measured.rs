@@ -11,10 +11,10 @@
 
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
-use danube_broker_api::stream;
 use axum::body::{Body, BodyDataStream};
 use axum::http::Request;
 use bytes::{Buf, Bytes, BytesMut};
+use danube_broker_api::stream;
 use danube_core::WallMs;
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::{self as wire, Batch, ClientFrame, EncodedMessages, Message};

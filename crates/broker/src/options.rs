@@ -8,12 +8,10 @@ use danube_broker_access::{BrowserGuard, SecurityOptions};
 use danube_broker_api::ConfigFiles;
 use danube_broker_cluster::ClusterOptions;
 use danube_broker_node::StorageOptions;
-use danube_broker_telemetry::metrics::MetricsOptions;
 use danube_broker_telemetry::logs::Logs;
+use danube_broker_telemetry::metrics::MetricsOptions;
 use danube_catalog::settings::{BrokerDefaults, Limit};
 use danube_core::Intent;
-use danube_core::name::PrincipalName;
-use danube_keys::{TlsServer, TokenKey};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use opentelemetry::global::BoxedTracer;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -67,11 +65,6 @@ pub struct BrokerOptions {
     pub config_files: Option<ConfigFiles>,
 }
 
-
-
-
-
-
 /// Window of a subscription unless somebody says otherwise, while no native consumer has opened it.
 const WINDOW: u32 = 64;
 /// The same once one has: a native client says itself how much it takes, so the window need not.
@@ -83,8 +76,6 @@ pub struct DispatchOptions {
     /// Deliveries of one subscription that may be unacknowledged at a time, 1 to 10,000.
     pub max_unacked_messages: u32,
 }
-
-
 
 /// Limits per topic; 0 means unlimited.
 #[derive(Debug, Clone)]
@@ -206,8 +197,6 @@ impl Default for DispatchOptions {
     }
 }
 
-
-
 impl Default for Policies {
     fn default() -> Policies {
         Policies {
@@ -223,9 +212,9 @@ impl Default for Policies {
 }
 
 impl BrokerOptions {
-/// Returns the host name of `advertised_addr`.
-pub(crate) fn advertised_host(&self) -> Option<&str> {
-    let (host, _) = self.advertised_addr.as_deref()?.rsplit_once(':')?;
-    host.rsplit("://").next()
-}
+    /// Returns the host name of `advertised_addr`.
+    pub(crate) fn advertised_host(&self) -> Option<&str> {
+        let (host, _) = self.advertised_addr.as_deref()?.rsplit_once(':')?;
+        host.rsplit("://").next()
+    }
 }

@@ -14,7 +14,9 @@ use danube_broker_api::stream::{self, SessionDeps};
 use danube_broker_api::tasks::TaskDeps;
 use danube_broker_api::{BrokerStatus, Dispatcher};
 use danube_broker_cluster::gateway::Gateway;
-use danube_broker_cluster::{Inspector, Lease, LoadManager, PeerService, Peers, StorageChecks, Transfers};
+use danube_broker_cluster::{
+    Inspector, Lease, LoadManager, PeerService, Peers, StorageChecks, Transfers,
+};
 use danube_broker_node::storage::{self, RemoteStorage, Shipper};
 use danube_broker_node::tuning::{self, LogTuner};
 use danube_broker_node::{Addresses, Availability, CatalogClient};
@@ -87,52 +89,151 @@ impl Parts {
         let catalog = CatalogClient::new(meta, membership.is_some(), options.defaults());
         let (store, storage) = (Arc::new(store), Arc::<RemoteStorage>::default());
         let availability = Arc::new(Availability::new(storage.clone()));
-        let tuner = Arc::new(LogTuner { catalog: catalog.clone(), store: store.clone(), storage: storage.clone(), clock, options: options.storage.clone(), data_dir: options.data_dir.clone() });
+        let tuner = Arc::new(LogTuner {
+            catalog: catalog.clone(),
+            store: store.clone(),
+            storage: storage.clone(),
+            clock,
+            options: options.storage.clone(),
+            data_dir: options.data_dir.clone(),
+        });
 
         let security = &options.security;
-        let connections = Arc::new(Connections::new(options.admin_addr.is_some(), security.tokens.is_some()));
+        let connections =
+            Arc::new(Connections::new(options.admin_addr.is_some(), security.tokens.is_some()));
         let links = membership.as_ref().map(|membership| membership.links.clone());
         let (audit, audit_queue) = Audit::new();
         let broker_auth = links.as_ref().map(|links| links.auth().clone());
-        let access = Arc::new(AccessControl::new(catalog.clone(), clock, security.clone(), audit, broker_auth));
+        let access = Arc::new(AccessControl::new(
+            catalog.clone(),
+            clock,
+            security.clone(),
+            audit,
+            broker_auth,
+        ));
         let schemas = Arc::new(Schemas::new(catalog.clone(), access.clone(), clock));
 
         let peers = Arc::new(Peers::new(catalog.clone(), links));
         let lease = catalog.in_cluster().then(|| Arc::new(Lease::new(catalog.clone(), clock)));
         let publish_memory = Arc::new(Semaphore::new(PUBLISH_BYTES_MAX));
         let topics = Topics::new(TopicsConfig {
-            catalog: catalog.clone(), store: store.clone(), storage: storage.clone(), availability: availability.clone(), schemas: schemas.clone(),
-            access: access.clone(), metrics: metrics.clone(), traces: traces.clone(), clock, incarnation, broker_url: broker_url.clone(),
-            publish_memory: publish_memory.clone(), lease: lease.clone().map(|lease| lease as _), remote: catalog.in_cluster().then(|| peers.clone() as _),
-            stopping: stopping.clone(), auto_create_topics: options.auto_create_topics, default_intent: options.default_intent,
+            catalog: catalog.clone(),
+            store: store.clone(),
+            storage: storage.clone(),
+            availability: availability.clone(),
+            schemas: schemas.clone(),
+            access: access.clone(),
+            metrics: metrics.clone(),
+            traces: traces.clone(),
+            clock,
+            incarnation,
+            broker_url: broker_url.clone(),
+            publish_memory: publish_memory.clone(),
+            lease: lease.clone().map(|lease| lease as _),
+            remote: catalog.in_cluster().then(|| peers.clone() as _),
+            stopping: stopping.clone(),
+            auto_create_topics: options.auto_create_topics,
+            default_intent: options.default_intent,
         });
 
-        let transfers = Arc::new(Transfers::new(catalog.clone(), store.clone(), topics.clone(), peers.clone(), incarnation, stopping.clone()));
-        let rules = options.cluster.as_ref().and_then(|cluster| cluster.recovery.load_manager.clone());
-        let load = Arc::new(LoadManager::new(catalog.clone(), store.clone(), topics.clone(), peers.clone(), clock, rules));
-        let gateway = Arc::new(Gateway::new(catalog.clone(), access.clone(), availability.clone(), peers.clone(), broker_url.clone(), stopping.clone()));
+        let transfers = Arc::new(Transfers::new(
+            catalog.clone(),
+            store.clone(),
+            topics.clone(),
+            peers.clone(),
+            incarnation,
+            stopping.clone(),
+        ));
+        let rules =
+            options.cluster.as_ref().and_then(|cluster| cluster.recovery.load_manager.clone());
+        let load = Arc::new(LoadManager::new(
+            catalog.clone(),
+            store.clone(),
+            topics.clone(),
+            peers.clone(),
+            clock,
+            rules,
+        ));
+        let gateway = Arc::new(Gateway::new(
+            catalog.clone(),
+            access.clone(),
+            availability.clone(),
+            peers.clone(),
+            broker_url.clone(),
+            stopping.clone(),
+        ));
 
         let status = Arc::new(BrokerStatus {
-            catalog: catalog.clone(), store: store.clone(), topics: topics.clone(), availability: availability.clone(), connections: connections.clone(),
-            metrics: metrics.clone(), tls: security.tls.clone(), clock, stopping: stopping.clone(),
+            catalog: catalog.clone(),
+            store: store.clone(),
+            topics: topics.clone(),
+            availability: availability.clone(),
+            connections: connections.clone(),
+            metrics: metrics.clone(),
+            tls: security.tls.clone(),
+            clock,
+            stopping: stopping.clone(),
         });
-        let task_deps = Arc::new(TaskDeps { catalog: catalog.clone(), topics: topics.clone(), access: access.clone() });
+        let task_deps = Arc::new(TaskDeps {
+            catalog: catalog.clone(),
+            topics: topics.clone(),
+            access: access.clone(),
+        });
         let rpc_deps = Arc::new(RpcDeps {
-            catalog: catalog.clone(), topics: topics.clone(), access: access.clone(), schemas: schemas.clone(), availability: availability.clone(),
-            gateway: gateway.clone(), tasks: task_deps.clone(), traces: traces.clone(), clock, stopping: stopping.clone(), broker_url: broker_url.clone(), proxy_url: options.proxy(),
+            catalog: catalog.clone(),
+            topics: topics.clone(),
+            access: access.clone(),
+            schemas: schemas.clone(),
+            availability: availability.clone(),
+            gateway: gateway.clone(),
+            tasks: task_deps.clone(),
+            traces: traces.clone(),
+            clock,
+            stopping: stopping.clone(),
+            broker_url: broker_url.clone(),
+            proxy_url: options.proxy(),
         });
         let session_deps = Arc::new(SessionDeps {
-            catalog: catalog.clone(), topics: topics.clone(), access: access.clone(), schemas: schemas.clone(), availability: availability.clone(),
-            gateway: gateway.clone(), traces, clock, stopping: stopping.clone(), publish_memory,
+            catalog: catalog.clone(),
+            topics: topics.clone(),
+            access: access.clone(),
+            schemas: schemas.clone(),
+            availability: availability.clone(),
+            gateway: gateway.clone(),
+            traces,
+            clock,
+            stopping: stopping.clone(),
+            publish_memory,
         });
         let admin_deps = Arc::new(AdminDeps {
-            catalog: catalog.clone(), topics: topics.clone(), access: access.clone(), schemas: schemas.clone(), store: store.clone(), storage: storage.clone(),
+            catalog: catalog.clone(),
+            topics: topics.clone(),
+            access: access.clone(),
+            schemas: schemas.clone(),
+            store: store.clone(),
+            storage: storage.clone(),
             connections: connections.clone(),
-            inspector: Arc::new(Inspector { catalog: catalog.clone(), topics: topics.clone(), peers: peers.clone() }),
+            inspector: Arc::new(Inspector {
+                catalog: catalog.clone(),
+                topics: topics.clone(),
+                peers: peers.clone(),
+            }),
             load: load.clone(),
-            storage_checks: Arc::new(StorageChecks::new(catalog.clone(), peers, storage.clone(), options.log_dir())),
-            status: status.clone(), logs: options.logs.clone(), clock, addresses, broker_url, started_at: Clock::wall(),
-            default_intent: options.default_intent, config_files: options.config_files.clone(), state: AdminState::default(),
+            storage_checks: Arc::new(StorageChecks::new(
+                catalog.clone(),
+                peers,
+                storage.clone(),
+                options.log_dir(),
+            )),
+            status: status.clone(),
+            logs: options.logs.clone(),
+            clock,
+            addresses,
+            broker_url,
+            started_at: Clock::wall(),
+            default_intent: options.default_intent,
+            config_files: options.config_files.clone(),
+            state: AdminState::default(),
         });
         let dispatcher = Dispatcher { gateway, access: access.clone(), metrics };
 
@@ -146,8 +247,27 @@ impl Parts {
             membership.guard.audit_to(&access);
         }
         let parts = Parts {
-            catalog, store, storage, availability, incarnation, connections, access, schemas, topics, transfers, load, lease, status, dispatcher,
-            task_deps, session_deps, stopping, rpc_deps, admin_deps, membership, tuner,
+            catalog,
+            store,
+            storage,
+            availability,
+            incarnation,
+            connections,
+            access,
+            schemas,
+            topics,
+            transfers,
+            load,
+            lease,
+            status,
+            dispatcher,
+            task_deps,
+            session_deps,
+            stopping,
+            rpc_deps,
+            admin_deps,
+            membership,
+            tuner,
         };
         parts.start_uploading(options, disk);
         Arc::new(parts)
@@ -159,7 +279,9 @@ impl Parts {
         if let Some(disk) = disk {
             // Older messages may exist only in remote storage, and a consumer may read them at once.
             let view = self.catalog.view();
-            let remote = view.storage().and_then(|storage| storage::place(storage, self.catalog.node()).ok()?.open().ok());
+            let remote = view
+                .storage()
+                .and_then(|storage| storage::place(storage, self.catalog.node()).ok()?.open().ok());
             remote.into_iter().for_each(|remote| disk.serve_from(remote));
             self.storage.has(disk);
         }
@@ -213,8 +335,13 @@ impl Parts {
     pub(crate) fn peer_routes(&self) -> Option<axum::Router> {
         let guard = self.membership.as_ref()?.guard.clone();
         let service = PeerService {
-            topics: self.topics.clone(), transfers: self.transfers.clone(), load: self.load.clone(), inspector: self.admin_deps.inspector.clone(),
-            storage_checks: self.admin_deps.storage_checks.clone(), clients: self.rpc(), stopping: self.stopping.clone(),
+            topics: self.topics.clone(),
+            transfers: self.transfers.clone(),
+            load: self.load.clone(),
+            inspector: self.admin_deps.inspector.clone(),
+            storage_checks: self.admin_deps.storage_checks.clone(),
+            clients: self.rpc(),
+            stopping: self.stopping.clone(),
         };
         Some(service.into_router(guard))
     }

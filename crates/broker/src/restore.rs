@@ -9,12 +9,12 @@
 //!
 //! Law: a directory that has a log is left as it is, and one that was not finished never starts.
 
-use danube_broker_telemetry::Clock;
-use danube_broker_node::CatalogClient;
-use danube_broker_node::storage::RemoteStorage;
-use danube_broker_node::data_dir;
 use crate::options::BrokerOptions;
+use danube_broker_node::CatalogClient;
+use danube_broker_node::data_dir;
 use danube_broker_node::storage;
+use danube_broker_node::storage::RemoteStorage;
+use danube_broker_telemetry::Clock;
 use danube_catalog::change::{Command, ConfigureStorage, ConfigureWriteBuffer};
 use danube_catalog::{Catalog, Storage, StorageMode, WriteBuffer};
 use danube_core::{Fault, Incarnation, NodeId};
@@ -121,7 +121,9 @@ pub async fn restore(
             let found = danube_tier::restore(&store, &url, &log, owner, buffered, progress);
             (NodeId::ALONE, found.await?)
         }
-        false => (danube_broker_cluster::new_node(), catalog_of_cluster(place, brokers, owner).await?),
+        false => {
+            (danube_broker_cluster::new_node(), catalog_of_cluster(place, brokers, owner).await?)
+        }
     };
     let mut catalog = Catalog::decode(&found.beside)?;
     let known = catalog.write_buffer().map(|known| at(known, buffer));
@@ -166,7 +168,12 @@ async fn catalog_of_cluster(
 
 /// Waits until the store has a log that was restored, if this is one. Until then another restore would begin with the same
 /// catalog as this one did, and give the same offsets.
-pub(crate) async fn settle(log_dir: &Path, catalog: &CatalogClient, storage: &RemoteStorage, mut progress: impl FnMut(String)) {
+pub(crate) async fn settle(
+    log_dir: &Path,
+    catalog: &CatalogClient,
+    storage: &RemoteStorage,
+    mut progress: impl FnMut(String),
+) {
     let path = log_dir.join(RESTORED_FILE);
     if path.exists() && catalog.view().storage().is_some() {
         progress("the restored log waits for the shared store to know of it".to_owned());

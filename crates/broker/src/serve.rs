@@ -1,30 +1,17 @@
 //! Serves the broker's gRPC and HTTP services on its listeners.
 
+use crate::inside::Called;
 use crate::listeners::Listeners;
+use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_access::server;
-use danube_broker_api::{Services, http, tasks};
-use danube_broker_cluster::{drain, register};
-use danube_broker_telemetry::Clock;
-use danube_broker_access::connections::{self, Connections, Door, Seats};
-use danube_broker_node::data_dir;
+use danube_broker_access::connections::{Connections, Door, Seats};
 use danube_broker_access::doors;
 use danube_broker_access::health;
-use crate::inside::{self, Called, Inside};
-use danube_broker_node::Addresses;
-use crate::options::BrokerOptions;
 use danube_broker_access::peer::{self, Peer};
-use danube_catalog::change::{
-    AcceptLog, Change, CreateNamespace, OpenLog, Outcome, StartIncarnation, TASKS_LEVEL,
-    UNACKED_MESSAGES_MAX, UseTasks,
-};
-use danube_core::{Fault, FaultKind, Incarnation, NamespaceName};
+use danube_broker_access::server;
+use danube_broker_api::{Services, http, tasks};
+use danube_broker_node::Addresses;
 use danube_keys::TlsServer;
-use danube_meta::{Meta, MetaError, MetaOptions};
-use danube_store::disk::OsDisk;
-use danube_store::started::{self, Apart, Started};
-use danube_store::{CloseError, OpenError, RecoveryProgress, Store, StoreOptions};
-use danube_tier::AwayDisk;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::control::control_server::ControlServer;
 use danube_wire::proto::danube::consumer_service_server::ConsumerServiceServer;
@@ -40,9 +27,7 @@ use danube_wire::proto::danube_admin::topic_admin_server::TopicAdminServer;
 use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistryServer;
 use danube_wire::proto::stream::schemas_server::SchemasServer;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -63,11 +48,11 @@ pub(crate) struct Servers<'a> {
 impl Servers<'_> {
     pub(crate) fn serve(&mut self, listeners: Listeners, called: Called, pages: axum::Router) {
         let parts = self.parts;
-let Connections([for_clients, for_admins, for_http]) = &*parts.connections;
-let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
-let registry = SchemaRegistryServer::new(parts.registry());
-let rpc = parts.rpc();
-let producers = ProducerServiceServer::new(rpc.clone());
+        let Connections([for_clients, for_admins, for_http]) = &*parts.connections;
+        let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
+        let registry = SchemaRegistryServer::new(parts.registry());
+        let rpc = parts.rpc();
+        let producers = ProducerServiceServer::new(rpc.clone());
         let clients = Services::default()
             .add_service(producers.max_decoding_message_size(REQUEST_LEN_MAX))
             .add_service(ConsumerServiceServer::new(rpc.clone()))
@@ -78,7 +63,9 @@ let producers = ProducerServiceServer::new(rpc.clone());
             .add_service(SchemasServer::new(parts.native_schemas()))
             .add_service(task_server())
             .add_service(registry.clone());
-        let clients = match parts.peer_routes() { Some(peers) => clients.merge_unlisted(peers), None => clients,
+        let clients = match parts.peer_routes() {
+            Some(peers) => clients.merge_unlisted(peers),
+            None => clients,
         };
         let at = listeners.addresses;
         let all = self.administration(clients.clone());
@@ -97,9 +84,7 @@ let producers = ProducerServiceServer::new(rpc.clone());
             Some(listener) => {
                 self.serve_grpc(clients, listeners.broker, for_clients, at.broker);
                 let admins = self.administration(
-                    Services::default()
-                        .add_service(registry)
-                        .add_service(task_server()),
+                    Services::default().add_service(registry).add_service(task_server()),
                 );
                 self.serve_grpc(admins, listener, for_admins, at.admin);
             }

@@ -46,15 +46,22 @@ impl Peers {
     ///
     /// # Errors
     /// `Retry`, with that broker's error or the reason why it did not respond.
-    pub(crate) async fn call<T, F>(&self, to: NodeId, rpc: impl FnOnce(PeerClient) -> F) -> Result<T, Fault>
+    pub(crate) async fn call<T, F>(
+        &self,
+        to: NodeId,
+        rpc: impl FnOnce(PeerClient) -> F,
+    ) -> Result<T, Fault>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let url = self.catalog.view().broker(to).map(|broker| broker.at.broker.clone());
         let url = url.filter(|_| self.links.is_some());
-        let url = url.ok_or_else(|| Fault::retry(format!("the address of broker {to} is unknown")))?;
+        let url =
+            url.ok_or_else(|| Fault::retry(format!("the address of broker {to} is unknown")))?;
         let response = async { rpc(self.rpc_client(&url).await?).await };
-        let unreachable = self.catalog.until(|view| view.broker(to).is_none_or(|broker| broker.away_since.is_some()));
+        let unreachable = self
+            .catalog
+            .until(|view| view.broker(to).is_none_or(|broker| broker.away_since.is_some()));
         let why = tokio::select! {
             biased;
             () = unreachable => "is unreachable".to_owned(),
@@ -68,7 +75,12 @@ impl Peers {
     }
 
     /// Forwards a client's unary call to the broker at `url`, through the tunnel if the method uses it.
-    pub(crate) async fn forward(&self, url: &str, path: &'static str, request: Request<Box<dyn Outgoing>>) -> Result<Response<Bytes>, Status> {
+    pub(crate) async fn forward(
+        &self,
+        url: &str,
+        path: &'static str,
+        request: Request<Box<dyn Outgoing>>,
+    ) -> Result<Response<Bytes>, Status> {
         if tunnel::takes(path, self.catalog.view().level()) {
             return Tunnel::to(self, url).await?.forward(path, request).await;
         }
@@ -76,7 +88,12 @@ impl Peers {
     }
 
     /// Forwards a client's server-streaming call to the broker at `url`.
-    pub(crate) async fn forward_stream(&self, url: &str, path: &'static str, request: Request<Box<dyn Outgoing>>) -> Result<Streaming<Bytes>, Status> {
+    pub(crate) async fn forward_stream(
+        &self,
+        url: &str,
+        path: &'static str,
+        request: Request<Box<dyn Outgoing>>,
+    ) -> Result<Streaming<Bytes>, Status> {
         Ok(self.raw_client(url).await?.forward_stream(path, request).await?.into_inner())
     }
 

@@ -4,14 +4,14 @@
 //!
 //! Law: who gives up waiting calls nothing off; what has begun to move goes on.
 
-use danube_broker_telemetry::Clock;
 use danube_broker_node::{Availability, CatalogClient};
-use danube_store::Store;
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::Topics;
 use danube_catalog::change::{AssignTopic, SetBrokerState};
 use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
 use danube_core::{Fault, NodeId, TopicName};
 use danube_meta::Meta;
+use danube_store::Store;
 use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,11 @@ pub async fn run(
 }
 
 /// The topic's name, if it stays.
-async fn move_one(catalog: &CatalogClient, assign: AssignTopic, until: Instant) -> Option<TopicName> {
+async fn move_one(
+    catalog: &CatalogClient,
+    assign: AssignTopic,
+    until: Instant,
+) -> Option<TopicName> {
     let moved = async {
         // One that has moved or gone by itself is as good.
         let _ = catalog.commit(assign).await;
@@ -93,8 +97,10 @@ async fn give_all(catalog: &CatalogClient, reason: &str) {
     let drain = async {
         if catalog.view().broker(broker).is_some_and(Broker::takes_topics) {
             let (state, reason) = (BrokerState::Draining, reason.to_owned());
-            let said =
-                timeout(CATALOG_TIMEOUT, catalog.commit_and_wait(SetBrokerState { broker, state, reason }));
+            let said = timeout(
+                CATALOG_TIMEOUT,
+                catalog.commit_and_wait(SetBrokerState { broker, state, reason }),
+            );
             said.await.map_err(|_| Fault::retry("the catalog does not answer"))??;
         }
         let moves = plan(&catalog.view(), broker, |name| !is_audit_topic(name))?;
@@ -133,7 +139,12 @@ pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>) {
 }
 
 /// Has this broker count as away while its log does not answer; never ends. A move would wait for that log, a failover does not.
-pub async fn when_stalled(catalog: CatalogClient, store: Arc<Store>, availability: Arc<Availability>, topics: Arc<Topics>) {
+pub async fn when_stalled(
+    catalog: CatalogClient,
+    store: Arc<Store>,
+    availability: Arc<Availability>,
+    topics: Arc<Topics>,
+) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         // Without it no log could go on elsewhere.

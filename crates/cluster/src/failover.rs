@@ -11,15 +11,12 @@
 use crate::background::{AGAIN, blocking};
 use crate::transfer::{Transfers, copy, paste};
 use danube_broker_node::CatalogClient;
-use danube_broker_node::storage::RemoteStorage;
-use danube_core::Incarnation;
-use tokio_util::sync::CancellationToken;
-use danube_broker_telemetry::Clock;
 use danube_broker_node::data_dir;
 use danube_broker_node::storage;
-
+use danube_broker_node::storage::RemoteStorage;
 use danube_catalog::change::{CopiedTopic, TakeOver};
 use danube_catalog::{Catalog, Failover, Topic};
+use danube_core::Incarnation;
 use danube_core::intent::Persistence;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_store::disk::ScratchDisk;
@@ -32,18 +29,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 
 /// Takes over the topics that the catalog assigns to this broker after their owner has died.
 pub struct Failovers {
-pub catalog: CatalogClient,
-pub store: Arc<Store>,
-pub storage: Arc<RemoteStorage>,
-pub transfers: Arc<Transfers>,
-pub incarnation: Incarnation,
-/// The directory into which the logs of dead brokers are restored.
-pub scratch_dir: PathBuf,
-pub journal_file_bytes: u64,
-pub stopping: CancellationToken,
+    pub catalog: CatalogClient,
+    pub store: Arc<Store>,
+    pub storage: Arc<RemoteStorage>,
+    pub transfers: Arc<Transfers>,
+    pub incarnation: Incarnation,
+    /// The directory into which the logs of dead brokers are restored.
+    pub scratch_dir: PathBuf,
+    pub journal_file_bytes: u64,
+    pub stopping: CancellationToken,
 }
 
 /// Topics that are copied at a time, each with its partitions and dead letters.
@@ -81,7 +79,6 @@ type Orphans = BTreeMap<TopicName, Vec<Orphan>>;
 /// Those that go together, each with its log here.
 type Begun<'a> = Result<Vec<(&'a Orphan, TopicLog)>, Fault>;
 
-
 fn orphans(view: &Catalog, heir: NodeId) -> BTreeMap<NodeId, Orphans> {
     let mut found: BTreeMap<NodeId, Orphans> = BTreeMap::new();
     if view.brokers().all(|(_, broker)| broker.away_since.is_none()) {
@@ -95,8 +92,6 @@ fn orphans(view: &Catalog, heir: NodeId) -> BTreeMap<NodeId, Orphans> {
     }
     found
 }
-
-
 
 /// The log of a broker that is away, as far as it was shipped.
 struct Restored {
@@ -122,7 +117,8 @@ impl Restored {
             Fault::retry(format!("cannot create {}: {error}", scratch.display()))
         })?;
         let disk = AwayDisk::new(Arc::new(ScratchDisk), Handle::current());
-        let called_off = failovers.catalog.until(|view| !orphans.iter().any(|it| it.is_pending_in(view)));
+        let called_off =
+            failovers.catalog.until(|view| !orphans.iter().any(|it| it.is_pending_in(view)));
         let was_shipped = Handle::current().block_on(async {
             tokio::select! {
                 biased;
@@ -156,7 +152,8 @@ impl Restored {
         };
         let least = failovers.journal_file_bytes / INHERITED_SHARE;
         let inherits = failovers.catalog.view().level() >= INHERITED_LEVEL;
-        let unsealed = |it| self.of(it).unsealed_bytes(failovers.transfers.first_needed( &self.of(it)));
+        let unsealed =
+            |it| self.of(it).unsealed_bytes(failovers.transfers.first_needed(&self.of(it)));
         let unsealed: u64 = orphans.values().flatten().map(unsealed).sum();
         if inherits && unsealed >= least.max(self.journal_bytes / SEALED_SHARE) {
             let this = Arc::clone(self);
@@ -165,8 +162,10 @@ impl Restored {
         let inherits = inherits && orphans.values().map(heritable).sum::<u64>() >= least;
         let (long, short): (Vec<_>, Vec<_>) =
             orphans.values().partition(|it| inherits && heritable(it) > 0);
-        let (short, long) =
-            tokio::join!(self.copy_all(failovers, &short), self.inherit_all(failovers, owner, &long));
+        let (short, long) = tokio::join!(
+            self.copy_all(failovers, &short),
+            self.inherit_all(failovers, owner, &long)
+        );
         short.and(long)
     }
 
@@ -234,12 +233,14 @@ impl Restored {
     }
 
     async fn copy_all(&self, failovers: &Failovers, orphans: &[&Vec<Orphan>]) -> Result<(), Fault> {
-        self.finish_all(failovers, orphans.iter().map(|it| self.begin(failovers, it)).collect()).await
+        self.finish_all(failovers, orphans.iter().map(|it| self.begin(failovers, it)).collect())
+            .await
     }
 
     /// Each topic is served as soon as it is copied, so that a long one does not hold up the others.
     async fn finish_all(&self, failovers: &Failovers, begun: Vec<Begun<'_>>) -> Result<(), Fault> {
-        let copies: Vec<_> = begun.into_iter().map(|it| self.copy_together(failovers, it)).collect();
+        let copies: Vec<_> =
+            begun.into_iter().map(|it| self.copy_together(failovers, it)).collect();
         let copies = futures::stream::iter(copies).buffer_unordered(COPIES_MAX);
         let mut ready = copies.ready_chunks(COPIES_MAX);
         let mut outcome = Ok(());
@@ -265,7 +266,10 @@ impl Restored {
             if let Some(damage) = self.of(orphan).damage() {
                 return Err(Fault::internal(damage.to_string()));
             }
-            Ok((orphan, failovers.transfers.begin( orphan.topic.id, 0, |now| orphan.is_pending(now))?))
+            Ok((
+                orphan,
+                failovers.transfers.begin(orphan.topic.id, 0, |now| orphan.is_pending(now))?,
+            ))
         };
         together.iter().map(one).collect()
     }
@@ -290,7 +294,8 @@ impl Restored {
         to: TopicLog,
     ) -> Result<CopiedTopic, Fault> {
         let (Orphan { topic, failover }, from) = (orphan, self.of(orphan));
-        let (mut at, end) = (failovers.transfers.first_needed( &from).max(to.bounds().next), from.bounds().next);
+        let (mut at, end) =
+            (failovers.transfers.first_needed(&from).max(to.bounds().next), from.bounds().next);
         let mut last = Vec::new();
         while at < end {
             let Copied { frames, next } = copy(&from, at, self.part_bytes).await?;
@@ -308,90 +313,92 @@ impl Restored {
     }
 }
 
-
-
 impl Failovers {
-/// Takes over whatever the catalog gives this broker; never ends.
-pub async fn run(self: Arc<Self>) {
-    // What an earlier start has left.
-    let left = self.scratch_dir.clone();
-    let _ = blocking(move || std::fs::remove_dir_all(left)).await;
-    let node = self.catalog.node();
-    loop {
-        self.catalog.until(|view| !orphans(view, node).is_empty()).await;
-        let found = orphans(&self.catalog.view(), node);
-        let taken = found.iter().map(|(owner, orphans)| self.take_over(*owner, orphans));
-        for (owner, outcome) in found.keys().zip(join_all(taken).await) {
-            let is_away = self.catalog.view().broker(*owner).and_then(|it| it.away_since).is_some();
-            if let (Err(fault), true) = (outcome, is_away) {
-                tracing::warn!(broker = %owner, %fault, "topics of a broker that is away cannot be taken over yet");
-                tokio::time::sleep(AGAIN).await;
+    /// Takes over whatever the catalog gives this broker; never ends.
+    pub async fn run(self: Arc<Self>) {
+        // What an earlier start has left.
+        let left = self.scratch_dir.clone();
+        let _ = blocking(move || std::fs::remove_dir_all(left)).await;
+        let node = self.catalog.node();
+        loop {
+            self.catalog.until(|view| !orphans(view, node).is_empty()).await;
+            let found = orphans(&self.catalog.view(), node);
+            let taken = found.iter().map(|(owner, orphans)| self.take_over(*owner, orphans));
+            for (owner, outcome) in found.keys().zip(join_all(taken).await) {
+                let is_away =
+                    self.catalog.view().broker(*owner).and_then(|it| it.away_since).is_some();
+                if let (Err(fault), true) = (outcome, is_away) {
+                    tracing::warn!(broker = %owner, %fault, "topics of a broker that is away cannot be taken over yet");
+                    tokio::time::sleep(AGAIN).await;
+                }
             }
         }
     }
-}
 
-async fn take_over(self: &Arc<Self>, owner: NodeId, orphans: &Orphans) -> Result<(), Fault> {
-    let dir = self.scratch_dir.join(owner.to_string());
-    let all: Vec<Orphan> = orphans.values().flatten().cloned().collect();
-    let (of, into) = (Arc::clone(self), dir.clone());
-    let restored = blocking(move || Restored::open(&of, owner, &all, &into).map(Arc::new)).await?;
-    let outcome = match &restored {
-        Ok(restored) => restored.take_all(self,  owner, orphans).await,
-        Err(fault) => Err(fault.clone()),
-    };
-    let _ = blocking(move || {
-        drop(restored);
-        std::fs::remove_dir_all(dir)
-    })
-    .await;
-    outcome
-}
-
-/// Fences the log of `owner` in the shared store and brings it into `dir`; whether there is one.
-async fn restore(
-    &self,
-    owner: NodeId,
-    orphans: &[Orphan],
-    disk: &AwayDisk,
-    dir: &Path,
-) -> Result<bool, Fault> {
-    let view = self.catalog.view();
-    let Some(storage) = view.storage() else { return Ok(false) };
-    let closed = |error: danube_tier::PlaceError| Fault::retry(error.to_string());
-    let place = storage::place_made(storage, owner).map_err(closed)?;
-    let store = place.open().map_err(closed)?;
-    disk.serve_from(Arc::clone(&store));
-    // Who promises no write buffer does not wait for one that is away.
-    let is_buffered = orphans.iter().any(|Orphan { topic, failover }| {
-        topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
-    });
-    let buffer = |_: &[u8]| view.write_buffer().filter(|_| is_buffered).map(storage::buffer);
-    match danube_tier::restore(&store, &place.to_string(), dir, Owner::Away, buffer, |_| {}).await {
-        Ok(_) => Ok(true),
-        Err(RestoreError::Nothing(_)) => Ok(false),
-        Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),
-        Err(error) => Err(Fault::retry(error.to_string())),
+    async fn take_over(self: &Arc<Self>, owner: NodeId, orphans: &Orphans) -> Result<(), Fault> {
+        let dir = self.scratch_dir.join(owner.to_string());
+        let all: Vec<Orphan> = orphans.values().flatten().cloned().collect();
+        let (of, into) = (Arc::clone(self), dir.clone());
+        let restored =
+            blocking(move || Restored::open(&of, owner, &all, &into).map(Arc::new)).await?;
+        let outcome = match &restored {
+            Ok(restored) => restored.take_all(self, owner, orphans).await,
+            Err(fault) => Err(fault.clone()),
+        };
+        let _ = blocking(move || {
+            drop(restored);
+            std::fs::remove_dir_all(dir)
+        })
+        .await;
+        outcome
     }
-}
 
-/// Has the catalog give this broker what it has copied.
-async fn claim(&self, copied: Vec<CopiedTopic>) -> Result<(), Fault> {
-    if self.catalog.view().storage().is_some() {
-        // The next failover looks at this broker's log alone.
-        storage::wait_until_uploaded(&self.store).await?;
+    /// Fences the log of `owner` in the shared store and brings it into `dir`; whether there is one.
+    async fn restore(
+        &self,
+        owner: NodeId,
+        orphans: &[Orphan],
+        disk: &AwayDisk,
+        dir: &Path,
+    ) -> Result<bool, Fault> {
+        let view = self.catalog.view();
+        let Some(storage) = view.storage() else { return Ok(false) };
+        let closed = |error: danube_tier::PlaceError| Fault::retry(error.to_string());
+        let place = storage::place_made(storage, owner).map_err(closed)?;
+        let store = place.open().map_err(closed)?;
+        disk.serve_from(Arc::clone(&store));
+        // Who promises no write buffer does not wait for one that is away.
+        let is_buffered = orphans.iter().any(|Orphan { topic, failover }| {
+            topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
+        });
+        let buffer = |_: &[u8]| view.write_buffer().filter(|_| is_buffered).map(storage::buffer);
+        match danube_tier::restore(&store, &place.to_string(), dir, Owner::Away, buffer, |_| {})
+            .await
+        {
+            Ok(_) => Ok(true),
+            Err(RestoreError::Nothing(_)) => Ok(false),
+            Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),
+            Err(error) => Err(Fault::retry(error.to_string())),
+        }
     }
-    let take = TakeOver { incarnation: self.incarnation, topics: copied };
-    loop {
-        match self.catalog.commit(take.clone()).await {
-            // They may be this broker's at any moment now, so the copies must not be begun anew.
-            Err(fault) if fault.kind == FaultKind::Retry => tokio::time::sleep(AGAIN).await,
-            Err(fault) => return Err(fault),
-            Ok(_) => {
-                tracing::info!(count = take.topics.len(), "topics are taken over");
-                return Ok(());
+
+    /// Has the catalog give this broker what it has copied.
+    async fn claim(&self, copied: Vec<CopiedTopic>) -> Result<(), Fault> {
+        if self.catalog.view().storage().is_some() {
+            // The next failover looks at this broker's log alone.
+            storage::wait_until_uploaded(&self.store).await?;
+        }
+        let take = TakeOver { incarnation: self.incarnation, topics: copied };
+        loop {
+            match self.catalog.commit(take.clone()).await {
+                // They may be this broker's at any moment now, so the copies must not be begun anew.
+                Err(fault) if fault.kind == FaultKind::Retry => tokio::time::sleep(AGAIN).await,
+                Err(fault) => return Err(fault),
+                Ok(_) => {
+                    tracing::info!(count = take.topics.len(), "topics are taken over");
+                    return Ok(());
+                }
             }
         }
     }
-}
 }

@@ -10,29 +10,26 @@
 pub mod relay;
 
 use crate::client::Peers;
-use danube_broker_access::guard::{self, AnswersFor, Names};
-use danube_broker_access::AccessControl;
-use danube_broker_node::{Availability, CatalogClient};
-use tokio_util::sync::CancellationToken;
-use danube_broker_access::peer::Peer;
-
 use bytes::Bytes;
+use danube_broker_access::AccessControl;
+use danube_broker_access::guard::{self, AnswersFor, Names};
+use danube_broker_access::peer::Peer;
+use danube_broker_node::{Availability, CatalogClient};
 use danube_catalog::access::{Access, Resource};
 use danube_catalog::{Catalog, Topic};
 use danube_core::{Fault, NodeId, TopicName};
-use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::{CLIENT_ADDRESS, CLIENT_CONNECTION, not_here, was_handed_on, was_not_here};
 use danube_wire::status::to_status;
-use danube_wire::unary::{Client, Message, Outgoing, decode};
+use danube_wire::unary::{Message, Outgoing, decode};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::error::Error;
 use std::marker::PhantomData;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
 use tonic::{Code, Extensions, Request, Response, Status};
 
@@ -57,8 +54,6 @@ const UNLOAD_TOPIC: &str = "/danube_admin.TopicAdmin/UnloadTopic";
 /// What belongs to a call beside its message.
 const HANDED_ON: [&str; 4] = ["authorization", "traceparent", "tracestate", "x-danube-"];
 
-
-
 /// Routes each client call to the broker that owns its topic.
 pub struct Gateway {
     catalog: CatalogClient,
@@ -73,7 +68,14 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn new(catalog: CatalogClient, access: Arc<AccessControl>, availability: Arc<Availability>, peers: Arc<Peers>, broker_url: String, stopping: CancellationToken) -> Gateway {
+    pub fn new(
+        catalog: CatalogClient,
+        access: Arc<AccessControl>,
+        availability: Arc<Availability>,
+        peers: Arc<Peers>,
+        broker_url: String,
+        stopping: CancellationToken,
+    ) -> Gateway {
         let held = Semaphore::new(HELD_MAX);
         Gateway { catalog, access, availability, peers, broker_url, stopping, held }
     }
@@ -89,8 +91,6 @@ pub enum Place {
     /// By nobody at the moment, and why.
     Nowhere(String),
 }
-
-
 
 /// Whether another broker may know better, or the same one in a moment.
 fn may_pass(status: &Status) -> bool {
@@ -112,7 +112,10 @@ impl Place {
     fn of_topic(gateway: &Gateway, view: &Catalog, topic: &Topic, path: &str) -> Place {
         let owner = topic.owner;
         if owner == gateway.catalog.node() {
-            return gateway.availability.may_have_lost(topic).map_or(Place::Here, |why| Place::Nowhere(why.into()));
+            return gateway
+                .availability
+                .may_have_lost(topic)
+                .map_or(Place::Here, |why| Place::Nowhere(why.into()));
         }
         if let Some(why) = view.why_away(topic, danube_broker_telemetry::Clock::wall()) {
             return Place::Nowhere(why);
@@ -239,7 +242,9 @@ where
     R: Names + Outgoing + Clone + 'static,
     T: Message + Default + 'static,
 {
-    if !gateway.catalog.in_cluster() { return here(request); }
+    if !gateway.catalog.in_cluster() {
+        return here(request);
+    }
     if access.resource != Resource::Topic || OF_THE_CATALOG.contains(&access.call) {
         return here(request);
     }
@@ -258,7 +263,7 @@ where
 /// As [`serve`]: the answer of another broker, or none where this one has answered.
 fn route<'a>(
     gateway: &'a Gateway,
-    
+
     access: &'static Access,
     call: &'a dyn Call,
 ) -> BoxFuture<'a, Result<Option<Response<Bytes>>, Status>> {
@@ -353,7 +358,9 @@ where
         !was_handed_on(request.metadata())
             && guard::is_known(&gateway.access, request.metadata(), request.extensions())
     };
-    if !gateway.catalog.in_cluster() || !asks_all() { return here(request).await; }
+    if !gateway.catalog.in_cluster() || !asks_all() {
+        return here(request).await;
+    }
     let (metadata, extensions, asked) = request.into_parts();
     let mut message = asked.clone();
     widen(&mut message);
@@ -391,12 +398,7 @@ where
 ///
 /// # Errors
 /// `Unavailable` with `why` once the time is up, `ResourceExhausted` where too many wait.
-async fn hold(
-    gateway: &Gateway,
-    
-    (until, len): (Instant, usize),
-    why: &str,
-) -> Result<(), Status> {
+async fn hold(gateway: &Gateway, (until, len): (Instant, usize), why: &str) -> Result<(), Status> {
     let Ok(_held) = gateway.held.try_acquire_many(1 + (len / HELD_LEN) as u32) else {
         let fault =
             Fault::exhausted(format!("too many calls wait for brokers that are away: {why}"));
@@ -419,15 +421,20 @@ async fn superseded(gateway: &Gateway, access: &Access, name: &TopicName, owner:
         return moved(gateway, name, owner).await;
     }
     // This call moves the topic itself. Sent after it, the call would move it again without end.
-    gateway.catalog.until(|view| view.broker(owner).is_none_or(|broker| broker.away_since.is_some())).await;
+    gateway
+        .catalog
+        .until(|view| view.broker(owner).is_none_or(|broker| broker.away_since.is_some()))
+        .await;
 }
 
 /// Waits until `owner` does not serve the topic any more.
 async fn moved(gateway: &Gateway, name: &TopicName, owner: NodeId) {
-    gateway.catalog.until(|view| {
-        let first = || view.partitions(name).first().and_then(|first| view.topic(first));
-        let is_there = view.broker(owner).is_some_and(|broker| broker.away_since.is_none());
-        view.topic(name).or_else(first).is_some_and(|topic| !is_there || topic.owner != owner)
-    })
-    .await;
+    gateway
+        .catalog
+        .until(|view| {
+            let first = || view.partitions(name).first().and_then(|first| view.topic(first));
+            let is_there = view.broker(owner).is_some_and(|broker| broker.away_since.is_none());
+            view.topic(name).or_else(first).is_some_and(|topic| !is_there || topic.owner != owner)
+        })
+        .await;
 }

@@ -4,78 +4,82 @@
 
 use crate::client::Peers;
 use danube_broker_node::CatalogClient;
-use std::sync::Arc;
-use danube_broker_topics::scan;
 use danube_broker_topics::Topics;
+use danube_broker_topics::scan;
 use danube_core::{Delivery, Fault, Offset, Position, TopicName};
-use danube_wire::peer::{ InspectRequest, InspectResponse};
+use danube_wire::peer::{InspectRequest, InspectResponse};
+use std::sync::Arc;
 
 /// Looks up offsets and usage of a topic at the broker that owns it.
 pub struct Inspector {
-pub catalog: CatalogClient,
-pub topics: Arc<Topics>,
-pub peers: Arc<Peers>,
+    pub catalog: CatalogClient,
+    pub topics: Arc<Topics>,
+    pub peers: Arc<Peers>,
 }
-
-
-
-
 
 impl Inspector {
-/// The offset of a position within what the topic keeps; without one, where the topic has new subscriptions start.
-pub async fn offset(
-    &self,
-    name: &TopicName,
-    position: Option<Position>,
-) -> Result<Offset, Fault> {
-    let position = position.map(|position| position.to_string());
-    let asked = InspectRequest { topic: name.to_string(), position, with_clients: false };
-    Ok(Offset(self.ask(name, asked).await?.offset))
-}
-
-/// Its messages and clients.
-pub async fn usage(&self, name: &TopicName) -> Result<InspectResponse, Fault> {
-    self.ask(name, InspectRequest { topic: name.to_string(), position: None, with_clients: true }).await
-}
-
-async fn ask(&self, name: &TopicName, asked: InspectRequest) -> Result<InspectResponse, Fault> {
-    let owner = self.catalog.view().topic(name).map(|topic| topic.owner);
-    match owner.filter(|owner| *owner != self.catalog.node()) {
-        Some(owner) => {
-            let told = self.peers.call(owner, |mut peer| async move { peer.inspect(asked).await }).await;
-            told.map_err(|fault| {
-                Fault::retry(format!("topic `{name}`: {}; try again", fault.message))
-            })
-        }
-        None => self.tell(asked).await,
+    /// The offset of a position within what the topic keeps; without one, where the topic has new subscriptions start.
+    pub async fn offset(
+        &self,
+        name: &TopicName,
+        position: Option<Position>,
+    ) -> Result<Offset, Fault> {
+        let position = position.map(|position| position.to_string());
+        let asked = InspectRequest { topic: name.to_string(), position, with_clients: false };
+        Ok(Offset(self.ask(name, asked).await?.offset))
     }
-}
 
-/// Answers for a topic of this broker.
-pub(crate) async fn tell(&self, asked: InspectRequest) -> Result<InspectResponse, Fault> {
-    let name = TopicName::parse(&asked.topic)?;
-    self.catalog.learn_of(&name).await;
-    let (view, mut told) = (self.catalog.view(), InspectResponse::default());
-    let topic =
-        view.topic(&name).ok_or_else(|| Fault::not_found(format!("topic `{name}` not found")))?;
-    if topic.delivery == Delivery::Reliable {
-        let log = self.topics.log_of( &name, topic)?;
-        let wanted = match asked.position.as_deref().map(Position::parse).transpose()? {
-            Some(position) => scan::locate(&log, position).await?,
-            None => self.topics.start(&name).unwrap_or_default(),
-        };
-        let bounds = log.bounds();
-        (told.offset, told.messages) = (wanted.clamp(bounds.start, bounds.next).0, log.count());
+    /// Its messages and clients.
+    pub async fn usage(&self, name: &TopicName) -> Result<InspectResponse, Fault> {
+        self.ask(
+            name,
+            InspectRequest { topic: name.to_string(), position: None, with_clients: true },
+        )
+        .await
     }
-    if asked.with_clients {
-        let found = self.topics.describe(&name).await?;
-        told.producers = found.producers as u64;
-        for known in found.subscriptions {
-            let connected = known.consumers.iter().filter(|it| it.connected).count();
-            told.backlog.insert(known.name.to_string(), known.backlog);
-            told.consumers.insert(known.name.to_string(), connected as u64);
+
+    async fn ask(&self, name: &TopicName, asked: InspectRequest) -> Result<InspectResponse, Fault> {
+        let owner = self.catalog.view().topic(name).map(|topic| topic.owner);
+        match owner.filter(|owner| *owner != self.catalog.node()) {
+            Some(owner) => {
+                let told = self
+                    .peers
+                    .call(owner, |mut peer| async move { peer.inspect(asked).await })
+                    .await;
+                told.map_err(|fault| {
+                    Fault::retry(format!("topic `{name}`: {}; try again", fault.message))
+                })
+            }
+            None => self.tell(asked).await,
         }
     }
-    Ok(told)
-}
+
+    /// Answers for a topic of this broker.
+    pub(crate) async fn tell(&self, asked: InspectRequest) -> Result<InspectResponse, Fault> {
+        let name = TopicName::parse(&asked.topic)?;
+        self.catalog.learn_of(&name).await;
+        let (view, mut told) = (self.catalog.view(), InspectResponse::default());
+        let topic = view
+            .topic(&name)
+            .ok_or_else(|| Fault::not_found(format!("topic `{name}` not found")))?;
+        if topic.delivery == Delivery::Reliable {
+            let log = self.topics.log_of(&name, topic)?;
+            let wanted = match asked.position.as_deref().map(Position::parse).transpose()? {
+                Some(position) => scan::locate(&log, position).await?,
+                None => self.topics.start(&name).unwrap_or_default(),
+            };
+            let bounds = log.bounds();
+            (told.offset, told.messages) = (wanted.clamp(bounds.start, bounds.next).0, log.count());
+        }
+        if asked.with_clients {
+            let found = self.topics.describe(&name).await?;
+            told.producers = found.producers as u64;
+            for known in found.subscriptions {
+                let connected = known.consumers.iter().filter(|it| it.connected).count();
+                told.backlog.insert(known.name.to_string(), known.backlog);
+                told.consumers.insert(known.name.to_string(), connected as u64);
+            }
+        }
+        Ok(told)
+    }
 }

@@ -7,13 +7,13 @@
 use crate::client::Peers;
 use crate::drain;
 use danube_broker_node::CatalogClient;
-use danube_store::Store;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Process;
 use danube_broker_topics::Topics;
 use danube_catalog::balance::{Activity, Balancer, Move, Report, Scales};
 use danube_catalog::{Catalog, Topic};
-use danube_core::{Fault, NodeId};
+use danube_core::NodeId;
+use danube_store::Store;
 use danube_wire::peer::Empty;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -25,14 +25,14 @@ use tokio::time::timeout;
 
 /// Measures this broker's load, and rebalances topics while this broker is the leader.
 pub struct LoadManager {
-catalog: CatalogClient,
-store: Arc<Store>,
-topics: Arc<Topics>,
-peers: Arc<Peers>,
-clock: Clock,
-/// Rules from a recovery file, which override the catalog's on this broker.
-local_rules: Option<danube_catalog::LoadManager>,
-meter: Meter,
+    catalog: CatalogClient,
+    store: Arc<Store>,
+    topics: Arc<Topics>,
+    peers: Arc<Peers>,
+    clock: Clock,
+    /// Rules from a recovery file, which override the catalog's on this broker.
+    local_rules: Option<danube_catalog::LoadManager>,
+    meter: Meter,
 }
 
 /// How long a broker may take to report.
@@ -55,7 +55,6 @@ impl Meter {
     }
 }
 
-
 /// Bytes that this process may have: the limit of its container, or what the machine has.
 fn memory_max() -> Option<u64> {
     let number = |path, word| {
@@ -65,98 +64,106 @@ fn memory_max() -> Option<u64> {
     number("/sys/fs/cgroup/memory.max", 0).or_else(machine).filter(|bytes| *bytes > 0)
 }
 
-
-
-
-
-
-
 impl LoadManager {
-pub fn new(catalog: CatalogClient, store: Arc<Store>, topics: Arc<Topics>, peers: Arc<Peers>, clock: Clock, local_rules: Option<danube_catalog::LoadManager>) -> LoadManager {
-LoadManager { catalog, store, topics, peers, clock, local_rules, meter: Meter::default() }
-}
+    pub fn new(
+        catalog: CatalogClient,
+        store: Arc<Store>,
+        topics: Arc<Topics>,
+        peers: Arc<Peers>,
+        clock: Clock,
+        local_rules: Option<danube_catalog::LoadManager>,
+    ) -> LoadManager {
+        LoadManager { catalog, store, topics, peers, clock, local_rules, meter: Meter::default() }
+    }
 
-/// What this broker has to do.
-pub(crate) fn measure(&self) -> Report {
-    if !self.catalog.in_cluster() { return Report::default(); }
-    let process = Process::read();
-    let sums = [process.cpu_seconds, self.store.stats().bytes as f64];
-    let [cpu, bytes] = self.meter.rates(self.clock.elapsed().as_secs_f64(), sums);
-    let activity = |topic: &Topic| {
-        let vital = self.topics.if_loaded(topic.id)?.vitals().read(self.clock.now());
-        let activity = Activity {
-            messages_per_s: (vital.published_rate + vital.finished_rate) as f64 / 1_000.0,
-            clients: vital.producers + vital.sums.consumers,
-            backlog: vital.sums.backlog,
+    /// What this broker has to do.
+    pub(crate) fn measure(&self) -> Report {
+        if !self.catalog.in_cluster() {
+            return Report::default();
+        }
+        let process = Process::read();
+        let sums = [process.cpu_seconds, self.store.stats().bytes as f64];
+        let [cpu, bytes] = self.meter.rates(self.clock.elapsed().as_secs_f64(), sums);
+        let activity = |topic: &Topic| {
+            let vital = self.topics.if_loaded(topic.id)?.vitals().read(self.clock.now());
+            let activity = Activity {
+                messages_per_s: (vital.published_rate + vital.finished_rate) as f64 / 1_000.0,
+                clients: vital.producers + vital.sums.consumers,
+                backlog: vital.sums.backlog,
+            };
+            (activity != Activity::default()).then_some((topic.id, activity))
         };
-        (activity != Activity::default()).then_some((topic.id, activity))
-    };
-    Report {
-        cpu: 100.0 * cpu / std::thread::available_parallelism().map_or(1.0, |it| it.get() as f64),
-        memory: memory_max().map_or(0.0, |max| 100.0 * process.resident_bytes as f64 / max as f64),
-        megabytes_per_s: bytes / 1e6,
-        topics: self.catalog.view().topics().filter_map(|(_, topic)| activity(topic)).collect(),
-    }
-}
-
-/// What the brokers have to do that take topics and answer.
-pub async fn reports(&self) -> BTreeMap<NodeId, Report> {
-    let view = self.catalog.view();
-    let takers = view.brokers().filter(|(_, it)| it.takes_topics());
-    let asked: Vec<_> = takers.map(|(node, _)| self.report(node)).collect();
-    join_all(asked).await.into_iter().flatten().collect()
-}
-
-async fn report(&self, node: NodeId) -> Option<(NodeId, Report)> {
-    if node == self.catalog.node() {
-        return Some((node, self.measure()));
-    }
-    let asked = self.peers.call(node, |mut peer| async move { peer.load(Empty {}).await });
-    let told = timeout(REPORT_TIMEOUT, asked).await.ok()?.ok()?;
-    Some((node, serde_json::from_slice(&told.body).ok()?))
-}
-
-/// Sends topics on their way; how many that are. One that has gone or moved meanwhile stays as it is.
-pub async fn begin(&self, moves: &[Move]) -> usize {
-    let assign = moves.iter().flat_map(|it| &it.topics);
-    let asked: Vec<_> = assign.map(|(_, it)| self.catalog.commit(*it)).collect();
-    let ends: Vec<_> =
-        futures::stream::iter(asked).buffer_unordered(drain::MOVES_MAX).collect().await;
-    ends.iter().flatten().count()
-}
-
-/// The catalog as this broker manages the load by it: with what its recovery file says, if it has one.
-pub fn view(&self) -> Arc<Catalog> {
-    let own = self.local_rules.clone();
-    let view = self.catalog.view();
-    own.map_or(Arc::clone(&view), |own| Arc::new(view.with_load_manager(own)))
-}
-
-/// Manages the load whenever this broker leads; never ends.
-pub async fn run(self: Arc<Self>) {
-    let mut balancer = Balancer::default();
-    let interval = || self.view().load_manager().rules().load_report_interval_seconds;
-    loop {
-        let seconds = interval();
-        let _ =
-            timeout(Duration::from_secs(seconds), self.catalog.until(|_| interval() != seconds)).await;
-        if !self.catalog.meta().stats().leads {
-            continue;
+        Report {
+            cpu: 100.0 * cpu
+                / std::thread::available_parallelism().map_or(1.0, |it| it.get() as f64),
+            memory: memory_max()
+                .map_or(0.0, |max| 100.0 * process.resident_bytes as f64 / max as f64),
+            megabytes_per_s: bytes / 1e6,
+            topics: self.catalog.view().topics().filter_map(|(_, topic)| activity(topic)).collect(),
         }
-        let (reports, view) = (self.reports().await, self.view());
-        let scales = Scales::new(&view, &reports);
-        for change in scales.busy() {
-            if self.catalog.commit(change).await.is_ok() {
-                tracing::info!(broker = %change.broker, busy = change.is_busy, "new topics go to brokers that are not busy");
+    }
+
+    /// What the brokers have to do that take topics and answer.
+    pub async fn reports(&self) -> BTreeMap<NodeId, Report> {
+        let view = self.catalog.view();
+        let takers = view.brokers().filter(|(_, it)| it.takes_topics());
+        let asked: Vec<_> = takers.map(|(node, _)| self.report(node)).collect();
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn report(&self, node: NodeId) -> Option<(NodeId, Report)> {
+        if node == self.catalog.node() {
+            return Some((node, self.measure()));
+        }
+        let asked = self.peers.call(node, |mut peer| async move { peer.load(Empty {}).await });
+        let told = timeout(REPORT_TIMEOUT, asked).await.ok()?.ok()?;
+        Some((node, serde_json::from_slice(&told.body).ok()?))
+    }
+
+    /// Sends topics on their way; how many that are. One that has gone or moved meanwhile stays as it is.
+    pub async fn begin(&self, moves: &[Move]) -> usize {
+        let assign = moves.iter().flat_map(|it| &it.topics);
+        let asked: Vec<_> = assign.map(|(_, it)| self.catalog.commit(*it)).collect();
+        let ends: Vec<_> =
+            futures::stream::iter(asked).buffer_unordered(drain::MOVES_MAX).collect().await;
+        ends.iter().flatten().count()
+    }
+
+    /// The catalog as this broker manages the load by it: with what its recovery file says, if it has one.
+    pub fn view(&self) -> Arc<Catalog> {
+        let own = self.local_rules.clone();
+        let view = self.catalog.view();
+        own.map_or(Arc::clone(&view), |own| Arc::new(view.with_load_manager(own)))
+    }
+
+    /// Manages the load whenever this broker leads; never ends.
+    pub async fn run(self: Arc<Self>) {
+        let mut balancer = Balancer::default();
+        let interval = || self.view().load_manager().rules().load_report_interval_seconds;
+        loop {
+            let seconds = interval();
+            let _ = timeout(
+                Duration::from_secs(seconds),
+                self.catalog.until(|_| interval() != seconds),
+            )
+            .await;
+            if !self.catalog.meta().stats().leads {
+                continue;
             }
-        }
-        let moves = balancer.decide(scales, Clock::wall());
-        for Move { topics, from, reason, .. } in &moves {
-            for (topic, assign) in topics {
-                tracing::info!(%topic, %from, to = %assign.to, reason, "the load manager moves a topic");
+            let (reports, view) = (self.reports().await, self.view());
+            let scales = Scales::new(&view, &reports);
+            for change in scales.busy() {
+                if self.catalog.commit(change).await.is_ok() {
+                    tracing::info!(broker = %change.broker, busy = change.is_busy, "new topics go to brokers that are not busy");
+                }
             }
+            let moves = balancer.decide(scales, Clock::wall());
+            for Move { topics, from, reason, .. } in &moves {
+                for (topic, assign) in topics {
+                    tracing::info!(%topic, %from, to = %assign.to, reason, "the load manager moves a topic");
+                }
+            }
+            self.begin(&moves).await;
         }
-        self.begin(&moves).await;
     }
-}
 }

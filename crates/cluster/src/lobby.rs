@@ -2,15 +2,14 @@
 //!
 //! Law: nobody hangs at a port that is open, and no connection stays here once the broker serves.
 
-use danube_broker_access::server;
-use danube_broker_access::connections::{Door, Seats};
-use danube_broker_access::health::Readiness;
-use danube_broker_access::BrowserGuard;
-
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use danube_broker_access::BrowserGuard;
+use danube_broker_access::connections::{Door, Seats};
+use danube_broker_access::health::Readiness;
+use danube_broker_access::server;
 use danube_keys::TlsServer;
 use danube_meta::Waiting;
 use danube_wire::proto::danube_admin as proto;
@@ -30,7 +29,8 @@ const STATUS: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
 /// Answers at the addresses of `doors`, until it is dropped.
 pub(crate) async fn serve(
     doors: [&TcpListener; 2],
-    tls: Option<&TlsServer>, public_urls: &[String],
+    tls: Option<&TlsServer>,
+    public_urls: &[String],
     raft_addr: &str,
     told: watch::Receiver<Option<Waiting>>,
 ) -> std::io::Result<Infallible> {

@@ -41,7 +41,9 @@ impl PeerGuard {
                 }
             }
         });
-        axum::Router::new().route_service(&format!("/{SERVICE_NAME}/{{method}}"), server).route_layer(check)
+        axum::Router::new()
+            .route_service(&format!("/{SERVICE_NAME}/{{method}}"), server)
+            .route_layer(check)
     }
 
     fn admit(&self, request: &Request) -> Result<(), Fault> {

@@ -6,31 +6,23 @@
 
 use crate::client::Links;
 use crate::peer_guard::PeerGuard;
-use danube_broker_access::server;
-use danube_wire::connect::peer::is_connection_refused;
-use danube_wire::peer::peer_client::PeerClient;
-use danube_wire::peer::peer_server::Peer;
-use danube_broker_access::connections::{Door, Seats};
 use danube_broker_access::BrowserGuard;
-use axum::extract::Request;
-use axum::response::IntoResponse;
-use axum::routing::post;
-use danube_core::Fault;
+use danube_broker_access::connections::{Door, Seats};
+use danube_broker_access::server;
 use danube_keys::TlsServer;
 use danube_meta::{Peers, Pending, Post, Unsent};
+use danube_wire::connect::peer::is_connection_refused;
 use danube_wire::connect::{Cause, ConnectError};
+use danube_wire::peer::peer_client::PeerClient;
+use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{JsonBody, PEER_MESSAGE_LEN_MAX};
-use danube_wire::status::to_status;
-use danube_wire::unary::{self, Client, Message};
 use std::sync::Arc;
 use tokio::net::TcpListener;
-use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
 /// The way to other brokers.
 pub(crate) struct RaftTransport(pub(crate) Arc<Links>);
-
 
 impl Peers for RaftTransport {
     fn send(&self, address: &str, letter: Vec<u8>) -> Pending<Result<Vec<u8>, Unsent>> {
@@ -40,7 +32,8 @@ impl Peers for RaftTransport {
                 ConnectError::Untrusted { why, .. } => stranger(&address, &why),
                 error => unsent(&address, error.to_string(), failed.is_refused),
             })?;
-            let mut client = PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_LEN_MAX);
+            let mut client =
+                PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_LEN_MAX);
             let answer = client.ask(JsonBody { body: letter.into() }).await;
             let answer = answer.map_err(|status| match Cause::of(&status) {
                 _ if status.code() == Code::Unauthenticated => stranger(&address, status.message()),
@@ -76,8 +69,12 @@ pub(crate) fn serve(
     Ok(Box::new(move |desk| Box::pin(run(listener, tls, guard, desk))))
 }
 
-
-async fn run(listener: std::net::TcpListener, tls: Option<TlsServer>, guard: PeerGuard, desk: Post) {
+async fn run(
+    listener: std::net::TcpListener,
+    tls: Option<TlsServer>,
+    guard: PeerGuard,
+    desk: Post,
+) {
     // From here on it belongs to the runtime of this thread.
     let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
     let (listener, address) = match bound {
@@ -85,7 +82,7 @@ async fn run(listener: std::net::TcpListener, tls: Option<TlsServer>, guard: Pee
         Err(error) => return tracing::error!(%error, "other brokers cannot connect"),
     };
     let router = guard.protect(RaftService(desk));
-let router = BrowserGuard::new(address).protect_grpc(router);
+    let router = BrowserGuard::new(address).protect_grpc(router);
     let door = Door::new(
         listener,
         &Seats::of_brokers(tls.is_some()),
@@ -102,7 +99,10 @@ struct RaftService(Post);
 
 #[tonic::async_trait]
 impl Peer for RaftService {
-    async fn ask(&self, request: tonic::Request<JsonBody>) -> Result<tonic::Response<JsonBody>, Status> {
+    async fn ask(
+        &self,
+        request: tonic::Request<JsonBody>,
+    ) -> Result<tonic::Response<JsonBody>, Status> {
         let response = self.0.answer(&request.get_ref().body).await;
         Ok(tonic::Response::new(JsonBody { body: response.into() }))
     }

@@ -7,17 +7,15 @@
 use crate::background::AGAIN;
 use crate::transfer::Transfers;
 use danube_broker_node::CatalogClient;
-use danube_store::Store;
-use danube_broker_telemetry::Clock;
-use danube_broker_topics::scan;
 use danube_broker_topics::Topics;
+use danube_broker_topics::scan;
 use danube_catalog::change::ForgetTails;
 use danube_catalog::{Catalog, Tail, Topic};
 use danube_core::intent::Persistence;
-use danube_core::ownership::Drain;
 use danube_core::task::attribute::SCHEDULE;
 use danube_core::{Fault, NodeId, Offset, TopicId};
 use danube_store::ReadLimit;
+use danube_store::Store;
 use danube_wire::peer::Copies;
 use danube_wire::record::{self, Record, header};
 use futures::StreamExt;
@@ -26,10 +24,10 @@ use std::sync::Arc;
 
 /// Republishes the unreplicated suffix of each topic that failed over from this broker.
 pub struct SuffixRecovery {
-pub catalog: CatalogClient,
-pub store: Arc<Store>,
-pub topics: Arc<Topics>,
-pub transfers: Arc<Transfers>,
+    pub catalog: CatalogClient,
+    pub store: Arc<Store>,
+    pub topics: Arc<Topics>,
+    pub transfers: Arc<Transfers>,
 }
 
 /// Topics that are recovered at a time, and what is sent at once of each.
@@ -40,9 +38,6 @@ fn tails(view: &Catalog, node: NodeId) -> impl Iterator<Item = (TopicId, Tail)> 
     view.broker(node).into_iter().flat_map(|me| &me.tails).map(|(id, tail)| (*id, *tail))
 }
 
-
-
-
 /// Whether a message that ended as a dead letter on this disk comes back as one. A topic whose writes wait for the store is
 /// not recovered.
 fn recovers_dead_letters(view: &Catalog, topic: &Topic) -> bool {
@@ -51,77 +46,82 @@ fn recovers_dead_letters(view: &Catalog, topic: &Topic) -> bool {
     letters.all(|it| matches!(it.persistence(), Persistence::Wal | Persistence::WalShipped))
 }
 
-
 impl SuffixRecovery {
-/// Recovers whatever the catalog says that this broker has; never ends.
-pub async fn run(self: Arc<Self>) {
-    let node = self.catalog.node();
-    // Where each goes on after a try that failed. Offsets only grow, so what an earlier tail has left here does no harm.
-    let mut reached: BTreeMap<TopicId, Offset> = BTreeMap::new();
-    loop {
-        self.catalog.until(|view| tails(view, node).next().is_some()).await;
-        self.topics.fence();
-        let view = self.catalog.view();
-        reached = tails(&view, node)
-            .map(|(id, _)| (id, reached.remove(&id).unwrap_or_default()))
-            .collect();
-        if let Err(fault) = self.round(&mut reached).await {
-            tracing::warn!(%fault, "messages that only this disk has cannot be published again yet");
-            tokio::time::sleep(AGAIN).await;
+    /// Recovers whatever the catalog says that this broker has; never ends.
+    pub async fn run(self: Arc<Self>) {
+        let node = self.catalog.node();
+        // Where each goes on after a try that failed. Offsets only grow, so what an earlier tail has left here does no harm.
+        let mut reached: BTreeMap<TopicId, Offset> = BTreeMap::new();
+        loop {
+            self.catalog.until(|view| tails(view, node).next().is_some()).await;
+            self.topics.fence();
+            let view = self.catalog.view();
+            reached = tails(&view, node)
+                .map(|(id, _)| (id, reached.remove(&id).unwrap_or_default()))
+                .collect();
+            if let Err(fault) = self.round(&mut reached).await {
+                tracing::warn!(%fault, "messages that only this disk has cannot be published again yet");
+                tokio::time::sleep(AGAIN).await;
+            }
         }
     }
-}
 
-async fn round(&self, reached: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
-    let each: Vec<_> = reached.iter_mut().map(|(id, next)| self.recover(*id, next)).collect();
-    let outcomes: Vec<_> = futures::stream::iter(each).buffer_unordered(TOPICS_MAX).collect().await;
-    let done: Vec<TopicId> = outcomes.iter().flatten().copied().collect();
-    if !done.is_empty() {
-        self.catalog.commit(ForgetTails { topics: done.clone() }).await?;
+    async fn round(&self, reached: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
+        let each: Vec<_> = reached.iter_mut().map(|(id, next)| self.recover(*id, next)).collect();
+        let outcomes: Vec<_> =
+            futures::stream::iter(each).buffer_unordered(TOPICS_MAX).collect().await;
+        let done: Vec<TopicId> = outcomes.iter().flatten().copied().collect();
+        if !done.is_empty() {
+            self.catalog.commit(ForgetTails { topics: done.clone() }).await?;
+        }
+        for id in done {
+            self.transfers.forget_foreign_log(id).await?;
+        }
+        outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
-    for id in done {
-        self.transfers.forget_foreign_log( id).await?;
-    }
-    outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
-}
 
-/// Publishes what the topic's owner lacks, from `next` on.
-async fn recover(&self, id: TopicId, next: &mut Offset) -> Result<TopicId, Fault> {
-    let (view, node) = (self.catalog.view(), self.catalog.node());
-    let (Some((name, topic)), Some(tail)) = (view.topic_by_id(id), view.tail(node, id)) else {
-        return Ok(id);
-    };
-    let log = self.store.topic(id, topic.epoch);
-    // A broker that was only paused or cut off has served it until now.
-    self.topics.assign(id, topic.owner).await;
-    let Some(from) = tail.unshipped_from else { return Ok(id) };
-    *next = from.max(*next);
-    if recovers_dead_letters(&view, topic) {
-        // A job that a worker has finished here is not run again.
-        *next = self.transfers.first_needed( &log).max(*next);
-    }
-    loop {
-        let read = scan::read(&log, *next, PART).await?;
-        let count = read.records.len();
-        if count == 0 {
+    /// Publishes what the topic's owner lacks, from `next` on.
+    async fn recover(&self, id: TopicId, next: &mut Offset) -> Result<TopicId, Fault> {
+        let (view, node) = (self.catalog.view(), self.catalog.node());
+        let (Some((name, topic)), Some(tail)) = (view.topic_by_id(id), view.tail(node, id)) else {
             return Ok(id);
+        };
+        let log = self.store.topic(id, topic.epoch);
+        // A broker that was only paused or cut off has served it until now.
+        self.topics.assign(id, topic.owner).await;
+        let Some(from) = tail.unshipped_from else { return Ok(id) };
+        *next = from.max(*next);
+        if recovers_dead_letters(&view, topic) {
+            // A job that a worker has finished here is not run again.
+            *next = self.transfers.first_needed(&log).max(*next);
         }
-        let marked = read.records.into_iter().map(|(offset, stored)| {
-            let unreadable = |error| Fault::internal(format!("`{name}` at {offset}: {error}"));
-            let record = Record::parse(stored).map_err(unreadable)?;
-            let mut message = record.to_message(name, "", offset, None);
-            message.attributes.insert(header::RECOVERED_FROM.into(), format!("{node}:{offset}"));
-            // The heir has not had the note of this firing either, and has made up for it.
-            let is_firing = record.attribute(SCHEDULE).is_some()
-                && record.attribute(header::ORIGINAL_TOPIC).is_none();
-            Ok((!is_firing).then(|| record::encode_trusted(record.producer_id(), &message)))
-        });
-        let records: Vec<_> = marked.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;
-        if !records.is_empty() {
-            self.topics.publish_copies( Copies { topic: id.0, records, ..Copies::default() }).await?;
+        loop {
+            let read = scan::read(&log, *next, PART).await?;
+            let count = read.records.len();
+            if count == 0 {
+                return Ok(id);
+            }
+            let marked = read.records.into_iter().map(|(offset, stored)| {
+                let unreadable = |error| Fault::internal(format!("`{name}` at {offset}: {error}"));
+                let record = Record::parse(stored).map_err(unreadable)?;
+                let mut message = record.to_message(name, "", offset, None);
+                message
+                    .attributes
+                    .insert(header::RECOVERED_FROM.into(), format!("{node}:{offset}"));
+                // The heir has not had the note of this firing either, and has made up for it.
+                let is_firing = record.attribute(SCHEDULE).is_some()
+                    && record.attribute(header::ORIGINAL_TOPIC).is_none();
+                Ok((!is_firing).then(|| record::encode_trusted(record.producer_id(), &message)))
+            });
+            let records: Vec<_> =
+                marked.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;
+            if !records.is_empty() {
+                self.topics
+                    .publish_copies(Copies { topic: id.0, records, ..Copies::default() })
+                    .await?;
+            }
+            tracing::warn!(topic = %name, count, first = %read.start, "messages that a failover had left behind are published again");
+            *next = read.next;
         }
-        tracing::warn!(topic = %name, count, first = %read.start, "messages that a failover had left behind are published again");
-        *next = read.next;
     }
-}
 }

@@ -2,12 +2,11 @@
 //!
 //! Law: nothing goes of a broker that the catalog knows.
 
-use danube_broker_node::storage;
 use danube_broker_node::CatalogClient;
+use danube_broker_node::storage;
 use danube_catalog::Storage;
 use danube_core::NodeId;
 use danube_tier::Store;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// Pause between two looks.

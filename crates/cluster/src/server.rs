@@ -10,7 +10,9 @@ use crate::transfer::Transfers;
 use danube_broker_topics::Topics;
 use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
-use danube_wire::peer::{Copies, Empty, InspectRequest, InspectResponse, JsonBody, LogPart, PartTaken, Tunnelled};
+use danube_wire::peer::{
+    Copies, Empty, InspectRequest, InspectResponse, JsonBody, LogPart, PartTaken, Tunnelled,
+};
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
 use danube_wire::status::to_status;
@@ -61,11 +63,17 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
         respond(self.storage_checks.unusable_folders().await.and_then(|folders| json(&folders)))
     }
 
-    async fn inspect(&self, request: Request<InspectRequest>) -> Result<Response<InspectResponse>, Status> {
+    async fn inspect(
+        &self,
+        request: Request<InspectRequest>,
+    ) -> Result<Response<InspectResponse>, Status> {
         respond(self.inspector.tell(request.into_inner()).await)
     }
 
-    async fn tunnel(&self, request: Request<Streaming<Tunnelled>>) -> Result<Response<BoxStream<Tunnelled>>, Status> {
+    async fn tunnel(
+        &self,
+        request: Request<Streaming<Tunnelled>>,
+    ) -> Result<Response<BoxStream<Tunnelled>>, Status> {
         let responses = tunnel::answers(self.clients.clone(), self.stopping.clone(), request);
         Ok(Response::new(Box::pin(responses)))
     }

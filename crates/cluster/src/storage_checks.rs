@@ -19,7 +19,12 @@ pub struct StorageChecks {
 }
 
 impl StorageChecks {
-    pub fn new(catalog: CatalogClient, peers: Arc<Peers>, storage: Arc<RemoteStorage>, log_dir: PathBuf) -> StorageChecks {
+    pub fn new(
+        catalog: CatalogClient,
+        peers: Arc<Peers>,
+        storage: Arc<RemoteStorage>,
+        log_dir: PathBuf,
+    ) -> StorageChecks {
         StorageChecks { catalog, peers, storage, log_dir, folders_passed: Arc::default() }
     }
 }

@@ -9,23 +9,21 @@
 
 use crate::background::blocking;
 use crate::client::Peers;
+use bytes::Bytes;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::wait_until_uploaded;
-use danube_broker_topics::cluster_hooks::TopicMover;
-use danube_core::Incarnation;
-use danube_store::Store;
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use tokio_util::sync::CancellationToken;
-use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::retention;
 use danube_broker_topics::Topics;
-use bytes::Bytes;
+use danube_broker_topics::cluster_hooks::TopicMover;
+use danube_broker_topics::topic::retention;
 use danube_catalog::Topic;
 use danube_catalog::change::{HANDOVER_LEVEL, Handover, ReleaseTopic};
+use danube_core::Incarnation;
 use danube_core::{Delivery, Epoch, Fault, NodeId, Offset, TopicId, TopicName};
+use danube_store::Store;
 use danube_store::{Copied, ReadError, TopicLog};
 use danube_wire::peer::{LogPart, PartTaken};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -33,6 +31,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 /// Topics that move at a time.
 const MOVES_MAX: usize = 16;
@@ -47,16 +46,16 @@ const AGAIN: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10
 
 /// The topics of this broker that go or come.
 pub struct Transfers {
-catalog: CatalogClient,
-store: Arc<Store>,
-topics: Arc<Topics>,
-peers: Arc<Peers>,
-incarnation: Incarnation,
-stopping: CancellationToken,
+    catalog: CatalogClient,
+    store: Arc<Store>,
+    topics: Arc<Topics>,
+    peers: Arc<Peers>,
+    incarnation: Incarnation,
+    stopping: CancellationToken,
 
     /// Those that are to go.
     going: Mutex<BTreeSet<TopicId>>,
-    
+
     /// Those of which something has come. Whoever forgets a log decides so under this lock, by the catalog of that moment, so
     /// that he never hits a newer copy.
     coming: Mutex<HashMap<TopicId, Coming>>,
@@ -74,10 +73,6 @@ struct Coming {
     may_go_on: Arc<tokio::sync::Mutex<bool>>,
 }
 
-
-
-
-
 /// An attempt to move a topic.
 struct Going<'a> {
     transfers: &'a Transfers,
@@ -89,8 +84,6 @@ struct Going<'a> {
     next: Offset,
     part_bytes: usize,
 }
-
-
 
 impl Going<'_> {
     /// The topic, if it is this broker's and is to be another one's.
@@ -164,14 +157,19 @@ impl Going<'_> {
         let Going { transfers, topic, to, attempt, .. } = self;
         let epoch = topic.epoch.0.saturating_add(1);
         let part = LogPart { topic: topic.id.0, epoch, attempt: *attempt, ..part };
-        transfers.peers.call(*to, |mut peer| async move { peer.take(part).await }).await.map(|taken| Offset(taken.next))
+        transfers
+            .peers
+            .call(*to, |mut peer| async move { peer.take(part).await })
+            .await
+            .map(|taken| Offset(taken.next))
     }
 
     /// Gives the topic up. Nobody may use it before it is known whether the other broker has it.
     async fn release(&self) {
         let Going { transfers, name, topic, to, .. } = self;
         let mut revisions = transfers.catalog.watch();
-        let handover = Handover { assigned_at: topic.assigned_at, incarnation: transfers.incarnation };
+        let handover =
+            Handover { assigned_at: topic.assigned_at, incarnation: transfers.incarnation };
         let handover = (transfers.catalog.view().level() >= HANDOVER_LEVEL).then_some(handover);
         loop {
             let release =
@@ -200,163 +198,188 @@ pub(crate) async fn paste(log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
     blocking(move || log.take(&frames)).await?.map_err(|error| Fault::retry(error.to_string()))
 }
 
-
-
-
-
 impl TopicMover for Transfers {
-fn start_sending(self: Arc<Self>, id: TopicId) { self.send(id); }
+    fn start_sending(self: Arc<Self>, id: TopicId) {
+        self.send(id);
+    }
 
-fn finish_receiving(&self, id: TopicId) { self.coming.lock().remove(&id); }
+    fn finish_receiving(&self, id: TopicId) {
+        self.coming.lock().remove(&id);
+    }
 
-fn forget_foreign(&self, id: TopicId) -> BoxFuture<'_, Result<(), Fault>> { self.forget_foreign_log(id).boxed() }
+    fn forget_foreign(&self, id: TopicId) -> BoxFuture<'_, Result<(), Fault>> {
+        self.forget_foreign_log(id).boxed()
+    }
 }
 
 impl Transfers {
-pub fn new(catalog: CatalogClient, store: Arc<Store>, topics: Arc<Topics>, peers: Arc<Peers>, incarnation: Incarnation, stopping: CancellationToken) -> Transfers {
-Transfers { catalog, store, topics, peers, incarnation, stopping, going: Mutex::default(), coming: Mutex::default(), places: Semaphore::new(MOVES_MAX), attempts: AtomicU32::new(1) }
-}
-
-/// Sees to it that a topic which is to move does so, whatever fails meanwhile.
-fn send(self: &Arc<Self>, id: TopicId) {
-    if !self.going.lock().insert(id) {
-        return;
-    }
-    let transfers = Arc::clone(self); tokio::spawn(async move { let stopping = transfers.stopping.clone();
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            () = transfers.keep_sending(id) => {}
-        } transfers.going.lock().remove(&id);
-        // It may have been sent on again while this was about to end.
-        if !stopping.is_cancelled() && Going::of(&transfers, id).is_some() {
-            transfers.send(id);
+    pub fn new(
+        catalog: CatalogClient,
+        store: Arc<Store>,
+        topics: Arc<Topics>,
+        peers: Arc<Peers>,
+        incarnation: Incarnation,
+        stopping: CancellationToken,
+    ) -> Transfers {
+        Transfers {
+            catalog,
+            store,
+            topics,
+            peers,
+            incarnation,
+            stopping,
+            going: Mutex::default(),
+            coming: Mutex::default(),
+            places: Semaphore::new(MOVES_MAX),
+            attempts: AtomicU32::new(1),
         }
-    });
-}
+    }
 
-async fn keep_sending(self: &Arc<Self>, id: TopicId) {
-    let mut revisions = self.catalog.watch();
-    let (mut pause, mut furthest) = (AGAIN[0], Offset(0));
-    loop {
-        let Some(mut going) = Going::of(self, id) else { return };
-        let Ok(_place) = self.places.acquire().await else { return };
-        match going.send().await {
-            Ok(()) => pause = AGAIN[0],
-            Err(fault) => {
-                if going.next > furthest {
-                    (pause, furthest) = (AGAIN[0], going.next);
-                }
-                let Going { name, to, .. } = &going;
-                tracing::warn!(topic = %name, %to, %fault, "a topic cannot move yet; it is tried again");
-                // Somebody may call it off.
-                let until = Instant::now() + pause;
-                while let Ok(Ok(())) = timeout_at(until, revisions.changed()).await {
-                    if !going.is_pending() {
-                        break;
+    /// Sees to it that a topic which is to move does so, whatever fails meanwhile.
+    fn send(self: &Arc<Self>, id: TopicId) {
+        if !self.going.lock().insert(id) {
+            return;
+        }
+        let transfers = Arc::clone(self);
+        tokio::spawn(async move {
+            let stopping = transfers.stopping.clone();
+            tokio::select! {
+                () = stopping.cancelled() => {}
+                () = transfers.keep_sending(id) => {}
+            }
+            transfers.going.lock().remove(&id);
+            // It may have been sent on again while this was about to end.
+            if !stopping.is_cancelled() && Going::of(&transfers, id).is_some() {
+                transfers.send(id);
+            }
+        });
+    }
+
+    async fn keep_sending(self: &Arc<Self>, id: TopicId) {
+        let mut revisions = self.catalog.watch();
+        let (mut pause, mut furthest) = (AGAIN[0], Offset(0));
+        loop {
+            let Some(mut going) = Going::of(self, id) else { return };
+            let Ok(_place) = self.places.acquire().await else { return };
+            match going.send().await {
+                Ok(()) => pause = AGAIN[0],
+                Err(fault) => {
+                    if going.next > furthest {
+                        (pause, furthest) = (AGAIN[0], going.next);
                     }
+                    let Going { name, to, .. } = &going;
+                    tracing::warn!(topic = %name, %to, %fault, "a topic cannot move yet; it is tried again");
+                    // Somebody may call it off.
+                    let until = Instant::now() + pause;
+                    while let Ok(Ok(())) = timeout_at(until, revisions.changed()).await {
+                        if !going.is_pending() {
+                            break;
+                        }
+                    }
+                    pause = (pause * 2).min(AGAIN[1]);
                 }
-                pause = (pause * 2).min(AGAIN[1]);
             }
         }
     }
-}
 
-/// The first offset that is worth a copy: a topic that drops what is finished needs nothing below its cursors.
-pub(crate) fn first_needed(&self, log: &TopicLog) -> Offset {
-    let (view, start) = (self.catalog.view(), log.bounds().start);
-    let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
-    let cursors = topic.subscriptions.values().map(|it| log.subscription(it.id, it.start).cursor());
-    let drops = retention(&self.catalog.settings(&view, name, topic), log, true).drop_finished;
-    cursors.min().filter(|_| drops).map_or(start, |cursor| cursor.max(start))
-}
+    /// The first offset that is worth a copy: a topic that drops what is finished needs nothing below its cursors.
+    pub(crate) fn first_needed(&self, log: &TopicLog) -> Offset {
+        let (view, start) = (self.catalog.view(), log.bounds().start);
+        let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
+        let cursors =
+            topic.subscriptions.values().map(|it| log.subscription(it.id, it.start).cursor());
+        let drops = retention(&self.catalog.settings(&view, name, topic), log, true).drop_finished;
+        cursors.min().filter(|_| drops).map_or(start, |cursor| cursor.max(start))
+    }
 
-/// Takes what another broker sends of its topic.
-pub(crate) async fn take(&self, part: LogPart) -> Result<PartTaken, Fault> {
-    let (id, node) = (TopicId(part.topic), self.catalog.node());
-    let taken = |log: &TopicLog| PartTaken { next: log.bounds().next.0 };
-    if part.is_first {
-        // Who sends may have slept since the topic was his.
-        self.catalog.meta().catch_up().await?;
-        let comes = |topic: &Topic| {
-            topic.moving_to == Some(node) && topic.epoch.0.saturating_add(1) == part.epoch
-        };
-        return self.begin(id, part.attempt, comes).map(|log| taken(&log));
-    }
-    let coming = self.coming.lock().get(&id).and_then(|it| {
-        let is_meant = (it.epoch.0, it.attempt) == (part.epoch, part.attempt);
-        let writing = is_meant.then(|| Arc::clone(&it.may_go_on).try_lock_owned());
-        Some((it.log.clone(), writing?.ok()?))
-    });
-    let view = self.catalog.view();
-    // During a failover the log that comes is the copy from the store.
-    let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
-    let (Some((log, mut may_go_on)), Some((_, topic))) = (coming, topic) else {
-        return Err(Fault::retry("it has restarted, or the move was called off; begin anew"));
-    };
-    // The lock goes along, as the write outlasts a call that breaks.
-    let write = move || {
-        let written = log.take(&part.frames);
-        *may_go_on &= written.is_ok() && !part.is_last;
-        written.map(|()| taken(&log))
-    };
-    let taken = blocking(write).await?.map_err(|error| Fault::retry(error.to_string()))?;
-    // The sender is about to forget the topic, and this machine may be lost right after that.
-    if topic.persistence().needs_store() {
-        wait_until_uploaded(&self.store).await?;
-    }
-    Ok(taken)
-}
-
-/// The log of a topic that `comes` here, in the epoch that begins with this broker. It is empty, unless an earlier `attempt` of the
-/// same incarnation has left something to go on with: a start may cost the sender the end of its log. Attempt 0 never goes on.
-pub(crate) fn begin(
-    &self,
-    id: TopicId,
-    attempt: u64,
-    comes: impl Fn(&Topic) -> bool,
-) -> Result<TopicLog, Fault> {
-    let mut coming = self.coming.lock();
-    let view = self.catalog.view();
-    let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| comes(topic)) else {
-        return Err(Fault::retry(format!("topic number {id} is not to come here")));
-    };
-    if view.tail(self.catalog.node(), id).is_some() {
-        return Err(Fault::retry(format!("it still recovers what its disk has of `{name}`")));
-    }
-    let epoch = Epoch(topic.epoch.0.saturating_add(1));
-    if let Some(earlier) = coming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {
-        let is_written = earlier.may_go_on.try_lock().ok().filter(|_| attempt > earlier.attempt);
-        let Some(may_go_on) = is_written.map(|it| *it) else {
-            return Err(Fault::retry(format!("another attempt to send `{name}` is under way")));
-        };
-        if may_go_on && earlier.attempt >> 32 == attempt >> 32 {
-            earlier.attempt = attempt;
-            return Ok(earlier.log.clone());
+    /// Takes what another broker sends of its topic.
+    pub(crate) async fn take(&self, part: LogPart) -> Result<PartTaken, Fault> {
+        let (id, node) = (TopicId(part.topic), self.catalog.node());
+        let taken = |log: &TopicLog| PartTaken { next: log.bounds().next.0 };
+        if part.is_first {
+            // Who sends may have slept since the topic was his.
+            self.catalog.meta().catch_up().await?;
+            let comes = |topic: &Topic| {
+                topic.moving_to == Some(node) && topic.epoch.0.saturating_add(1) == part.epoch
+            };
+            return self.begin(id, part.attempt, comes).map(|log| taken(&log));
         }
+        let coming = self.coming.lock().get(&id).and_then(|it| {
+            let is_meant = (it.epoch.0, it.attempt) == (part.epoch, part.attempt);
+            let writing = is_meant.then(|| Arc::clone(&it.may_go_on).try_lock_owned());
+            Some((it.log.clone(), writing?.ok()?))
+        });
+        let view = self.catalog.view();
+        // During a failover the log that comes is the copy from the store.
+        let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
+        let (Some((log, mut may_go_on)), Some((_, topic))) = (coming, topic) else {
+            return Err(Fault::retry("it has restarted, or the move was called off; begin anew"));
+        };
+        // The lock goes along, as the write outlasts a call that breaks.
+        let write = move || {
+            let written = log.take(&part.frames);
+            *may_go_on &= written.is_ok() && !part.is_last;
+            written.map(|()| taken(&log))
+        };
+        let taken = blocking(write).await?.map_err(|error| Fault::retry(error.to_string()))?;
+        // The sender is about to forget the topic, and this machine may be lost right after that.
+        if topic.persistence().needs_store() {
+            wait_until_uploaded(&self.store).await?;
+        }
+        Ok(taken)
     }
-    self.store.forget_topic(id);
-    let (log, may_go_on) = (self.store.topic(id, epoch), Arc::new(true.into()));
-    coming.insert(id, Coming { log: log.clone(), epoch, attempt, may_go_on });
-    Ok(log)
-}
 
-/// Forgets what the log has of a topic that is another broker's, unless it is on its way here or has a tail to recover.
-pub(crate) async fn forget_foreign_log(&self, id: TopicId) -> Result<(), Fault> {
-    if !self.store.has(id) {
-        return Ok(());
-    }
-    // Branches that were made until now share what is here.
-    self.topics.finish_branches_of(id).await?;
-    let mut coming = self.coming.lock();
-    let (view, node) = (self.catalog.view(), self.catalog.node());
-    let is_foreign = view.topic_by_id(id).is_some_and(|(_, topic)| {
-        let heir = topic.failover.map(|failover| failover.heir);
-        ![Some(topic.owner), topic.moving_to, heir].contains(&Some(node))
-    });
-    if is_foreign && view.tail(node, id).is_none() {
-        coming.remove(&id);
+    /// The log of a topic that `comes` here, in the epoch that begins with this broker. It is empty, unless an earlier `attempt` of the
+    /// same incarnation has left something to go on with: a start may cost the sender the end of its log. Attempt 0 never goes on.
+    pub(crate) fn begin(
+        &self,
+        id: TopicId,
+        attempt: u64,
+        comes: impl Fn(&Topic) -> bool,
+    ) -> Result<TopicLog, Fault> {
+        let mut coming = self.coming.lock();
+        let view = self.catalog.view();
+        let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| comes(topic)) else {
+            return Err(Fault::retry(format!("topic number {id} is not to come here")));
+        };
+        if view.tail(self.catalog.node(), id).is_some() {
+            return Err(Fault::retry(format!("it still recovers what its disk has of `{name}`")));
+        }
+        let epoch = Epoch(topic.epoch.0.saturating_add(1));
+        if let Some(earlier) = coming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {
+            let is_written =
+                earlier.may_go_on.try_lock().ok().filter(|_| attempt > earlier.attempt);
+            let Some(may_go_on) = is_written.map(|it| *it) else {
+                return Err(Fault::retry(format!("another attempt to send `{name}` is under way")));
+            };
+            if may_go_on && earlier.attempt >> 32 == attempt >> 32 {
+                earlier.attempt = attempt;
+                return Ok(earlier.log.clone());
+            }
+        }
         self.store.forget_topic(id);
+        let (log, may_go_on) = (self.store.topic(id, epoch), Arc::new(true.into()));
+        coming.insert(id, Coming { log: log.clone(), epoch, attempt, may_go_on });
+        Ok(log)
     }
-    Ok(())
-}
+
+    /// Forgets what the log has of a topic that is another broker's, unless it is on its way here or has a tail to recover.
+    pub(crate) async fn forget_foreign_log(&self, id: TopicId) -> Result<(), Fault> {
+        if !self.store.has(id) {
+            return Ok(());
+        }
+        // Branches that were made until now share what is here.
+        self.topics.finish_branches_of(id).await?;
+        let mut coming = self.coming.lock();
+        let (view, node) = (self.catalog.view(), self.catalog.node());
+        let is_foreign = view.topic_by_id(id).is_some_and(|(_, topic)| {
+            let heir = topic.failover.map(|failover| failover.heir);
+            ![Some(topic.owner), topic.moving_to, heir].contains(&Some(node))
+        });
+        if is_foreign && view.tail(node, id).is_none() {
+            coming.remove(&id);
+            self.store.forget_topic(id);
+        }
+        Ok(())
+    }
 }

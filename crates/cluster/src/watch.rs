@@ -5,9 +5,9 @@
 //!
 //! Law: nobody is given up before a new leader has had time to hear of him.
 
-use danube_broker_telemetry::Clock;
 use danube_broker_node::{Availability, CatalogClient, mark_alive};
-use danube_catalog::change::{LEVEL, LOSE_TOPICS_MAX, LoseBroker, Outcome, RegisterBroker};
+use danube_broker_telemetry::Clock;
+use danube_catalog::change::{LOSE_TOPICS_MAX, LoseBroker, Outcome};
 use danube_core::liveness::SILENT_MS;
 use danube_core::{Fault, NodeId};
 use danube_meta::{Member, Meta};
@@ -78,7 +78,6 @@ async fn away(meta: &Meta) -> Result<Vec<NodeId>, Fault> {
 fn is_away(member: &Member) -> bool {
     member.silent_ms >= SILENT_MS || (member.refused >= REFUSED && member.silent_ms >= REFUSED_MS)
 }
-
 
 #[cfg(test)]
 mod tests {

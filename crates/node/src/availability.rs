@@ -4,12 +4,8 @@
 //! that takes its topics away. It must stop serving them on its own evidence.
 
 use crate::storage::{CUT_OFF, RemoteStorage};
-use danube_broker_telemetry::Clock;
 use danube_catalog::Topic;
-use danube_catalog::change::{LEVEL, RegisterBroker};
-use danube_core::Fault;
 use danube_core::intent::Persistence;
-use danube_meta::Meta;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -53,10 +49,4 @@ impl Availability {
         let mut rx = self.is_stalled.subscribe();
         while rx.changed().await.is_ok() && !*rx.borrow_and_update() {}
     }
-}
-
-/// Says that this broker is there, which calls off the failovers of its topics. One that is alone says nothing.
-pub async fn mark_alive(meta: &Meta) -> Result<(), Fault> {
-    let Some(at) = meta.view().broker(meta.node()).map(|me| me.at.clone()) else { return Ok(()) };
-    meta.propose(RegisterBroker { at, level: LEVEL, drained: false }, Clock::wall()).await.map(drop)
 }

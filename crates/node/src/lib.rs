@@ -9,13 +9,15 @@ mod availability;
 mod catalog;
 pub mod data_dir;
 mod options;
+mod rejoin;
 pub mod storage;
 pub mod tuning;
 
 pub use addresses::Addresses;
-pub use availability::{Availability, STALLED, mark_alive};
+pub use availability::{Availability, STALLED};
 pub use catalog::CatalogClient;
 pub use options::StorageOptions;
+pub use rejoin::mark_alive;
 
 use std::time::Duration;
 

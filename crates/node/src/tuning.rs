@@ -4,16 +4,16 @@
 //!
 //! Law: what this broker's own configuration sets to another value than the default holds, whatever the catalog says.
 
-use danube_broker_telemetry::Clock;
 use crate::CatalogClient;
-use crate::storage::RemoteStorage;
-use danube_store::Store;
-use std::path::PathBuf;
 use crate::options::StorageOptions;
+use crate::storage::RemoteStorage;
+use danube_broker_telemetry::Clock;
 use danube_catalog::Wal;
 use danube_core::{Tick, WallMs};
+use danube_store::Store;
 use danube_store::Tuning;
 use danube_tier::{AwayDisk, LocalRetention};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -33,7 +33,8 @@ const CHECK_INTERVAL_MINUTES: u64 = 5;
 const MINUTE_MS: u64 = 60_000;
 
 /// Follows the catalog for as long as there is a broker; tells what stays on `disk`.
-pub fn start(tuner: &Arc<LogTuner>,
+pub fn start(
+    tuner: &Arc<LogTuner>,
     disk: Option<Arc<AwayDisk>>,
 ) -> watch::Receiver<LocalRetention> {
     let (retention, told) = watch::channel(LocalRetention::default());

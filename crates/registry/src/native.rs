@@ -4,16 +4,10 @@
 //! client reads a payload as the broker checked it.
 
 use crate::get::existing;
-
 use danube_core::{Fault, SchemaId};
 use danube_wire::proto::stream as proto;
 use proto::get_schema_request::Which;
 use std::collections::HashMap;
-use std::sync::Arc;
-
-
-
-
 
 pub async fn get(
     schemas: &super::Schemas,

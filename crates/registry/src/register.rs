@@ -4,19 +4,19 @@
 //! the version only at that revision. Whoever comes second looks again, so registrations from many
 //! sides make one history.
 
-use danube_catalog::ObjectKey;
-use danube_catalog::manifest::{self, Manifest, Options, Plan};
-use std::collections::BTreeMap;
 use crate::Schemas;
 use crate::compiled::Compiled;
 use crate::verdict::{Answer, Question, answer};
 use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
+use danube_catalog::ObjectKey;
 use danube_catalog::change::{LABEL_LEN_MAX, Outcome, RegisterSchema};
+use danube_catalog::manifest::{self, Manifest, Options, Plan};
 use danube_catalog::manifest::{SchemaFacts, SchemaSource};
 use danube_core::{Compatibility, Fault, FaultKind, SubjectName};
 use danube_schema::Verdict;
 use danube_wire::proto::danube_schema as proto;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How often a registration looks again because others were first.

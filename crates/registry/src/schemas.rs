@@ -4,18 +4,14 @@
 pub(crate) mod gate;
 
 use crate::compiled::Compiled;
-
 use danube_broker_access::AccessControl;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
-
-use danube_catalog::manifest::{self, Manifest, Options, Plan, SchemaSource};
-use danube_catalog::{Catalog, ObjectKey};
+use danube_catalog::Catalog;
 use danube_core::{Fault, SchemaId, SubjectName};
 use gate::SubjectGate;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
-
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
 
@@ -27,21 +23,25 @@ const CHECKS_WAITING_MAX: usize = 256;
 /// What a broker keeps for the registry besides the catalog: parsed schemas, and gates by subject.
 pub struct Schemas {
     pub(crate) catalog: CatalogClient,
- pub(crate) access: Arc<AccessControl>,
- clock: Clock,
- pub(crate) compiled: Arc<Compiled>,
+    pub(crate) access: Arc<AccessControl>,
+    clock: Clock,
+    pub(crate) compiled: Arc<Compiled>,
     subjects: Mutex<HashMap<SchemaId, Weak<SubjectGate>>>,
     running: Semaphore,
     waiting: Semaphore,
 }
 
-
 impl Schemas {
-    pub fn new(catalog: CatalogClient, access: Arc<AccessControl>, clock: Clock) -> Schemas { Schemas { catalog, access, clock,
+    pub fn new(catalog: CatalogClient, access: Arc<AccessControl>, clock: Clock) -> Schemas {
+        Schemas {
+            catalog,
+            access,
+            clock,
             compiled: Arc::default(),
             subjects: Mutex::default(),
             running: Semaphore::new(CHECKS_MAX),
-            waiting: Semaphore::new(CHECKS_WAITING_MAX), }
+            waiting: Semaphore::new(CHECKS_WAITING_MAX),
+        }
     }
 
     /// Does pure work on a thread that may take its time.
@@ -62,7 +62,6 @@ impl Schemas {
             Err(Fault::internal(format!("a schema check did not come to its end: {error}")))
         })
     }
-
 
     /// What the gates of all topics of a subject share.
     fn subject_gate(&self, catalog: &Catalog, name: &str) -> Option<Arc<SubjectGate>> {

@@ -8,12 +8,11 @@
 //! Law: nothing is deleted because a catalog lacks it. Deleted is what the catalog had, or must have
 //! had because it has given later numbers.
 
-
 use crate::cluster_hooks::TopicMover;
-use danube_broker_node::CALL_TIMEOUT;
-use crate::topics::schedules;
 use crate::topic::retention;
 use crate::topics::Topics;
+use crate::topics::schedules;
+use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::{Catalog, Topic};
 use danube_core::ownership::Drain;
 use danube_core::{Delivery, NodeId, TopicId, TopicName};
@@ -46,21 +45,32 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         log.set_subscriptions(topic.subscriptions.values().map(|known| (known.id, known.start)));
     }
     // The broker may have died before it let go of them.
-    if let Some(mover) = mover { for (_, topic) in ours().filter(|(_, topic)| topic.moving_to.is_some()) { Arc::clone(mover).start_sending(topic.id); } }
-    for (_, topic) in view.topics().filter(|(_, it)| it.owner != node && topics.deps.store.has(it.id)) {
+    if let Some(mover) = mover {
+        for (_, topic) in ours().filter(|(_, topic)| topic.moving_to.is_some()) {
+            Arc::clone(mover).start_sending(topic.id);
+        }
+    }
+    for (_, topic) in
+        view.topics().filter(|(_, it)| it.owner != node && topics.deps.store.has(it.id))
+    {
         tokio::spawn(let_go(Arc::clone(topics), mover.cloned(), topic.id, topic.owner));
     }
     tokio::spawn(run(Arc::downgrade(topics), mover.map(Arc::downgrade), revisions, view));
 }
 
 /// Follows the catalog until the broker is gone.
-async fn run(topics: Weak<Topics>, mover: Option<Weak<dyn TopicMover>>, mut revisions: watch::Receiver<u64>, mut before: Arc<Catalog>) {
+async fn run(
+    topics: Weak<Topics>,
+    mover: Option<Weak<dyn TopicMover>>,
+    mut revisions: watch::Receiver<u64>,
+    mut before: Arc<Catalog>,
+) {
     while revisions.changed().await.is_ok() {
         let Some(topics) = topics.upgrade() else { return };
         let revision = *revisions.borrow_and_update();
         let view = topics.deps.catalog.view();
         let mover = mover.as_ref().and_then(Weak::upgrade);
-Step { topics: &topics, mover, before: &before, view: &view }.take().await;
+        Step { topics: &topics, mover, before: &before, view: &view }.take().await;
         before = view;
         topics.deps.catalog.set_reconciled(revision);
     }
@@ -69,7 +79,7 @@ Step { topics: &topics, mover, before: &before, view: &view }.take().await;
 /// From one revision of the catalog to a later one.
 struct Step<'a> {
     topics: &'a Arc<Topics>,
-mover: Option<Mover>,
+    mover: Option<Mover>,
     before: &'a Catalog,
     view: &'a Catalog,
 }
@@ -106,14 +116,20 @@ impl Step<'_> {
             }
             return;
         }
-        if topic.moving_to.is_some() && let Some(mover) = mover { Arc::clone(mover).start_sending(topic.id);
+        if topic.moving_to.is_some()
+            && let Some(mover) = mover
+        {
+            Arc::clone(mover).start_sending(topic.id);
         }
         let known = before.topic_by_id(topic.id).filter(|(_, known)| known.owner == node);
-        if known.is_none() && let Some(mover) = mover { mover.finish_receiving(topic.id);
+        if known.is_none()
+            && let Some(mover) = mover
+        {
+            mover.finish_receiving(topic.id);
         }
         schedules::follow(topics, topic);
         if let Some(handle) = topics.if_served(topic.id).await {
-            handle.follow( view, name, topic).await;
+            handle.follow(view, name, topic).await;
         } else if topic.delivery == Delivery::Reliable {
             let log = topics.deps.store.topic(topic.id, topic.epoch);
             let is_subscribed = !topic.subscriptions.is_empty();
@@ -147,7 +163,9 @@ async fn let_go(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, owner: N
 /// Ends a topic that was deleted, and lets the log forget it.
 async fn delete(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId) {
     topics.drain(id, Drain::Delete).await;
-    if let Some(mover) = mover { mover.finish_receiving(id); }
-topics.forget(id);
+    if let Some(mover) = mover {
+        mover.finish_receiving(id);
+    }
+    topics.forget(id);
     topics.deps.store.forget_topic(id);
 }

@@ -5,21 +5,15 @@
 //!
 //! Law: one read is bounded by what its caller says, and nothing here blocks the topic's actor.
 
-use danube_catalog as catalog;
-use danube_core::{Delivery, Fault, Offset, Position, TopicName, WallMs};
+use danube_core::{Fault, Offset, Position, WallMs};
 use danube_store::{ReadBatch, ReadLimit, TopicLog};
 use tokio::sync::oneshot;
-
 
 /// Reads one batch from `from` on; without a record there is none.
 ///
 /// # Errors
 /// Why the log cannot be read.
-pub async fn read(
-    log: &TopicLog,
-    from: Offset,
-    limit: ReadLimit,
-) -> Result<ReadBatch, Fault> {
+pub async fn read(log: &TopicLog, from: Offset, limit: ReadLimit) -> Result<ReadBatch, Fault> {
     let (answer, batch) = oneshot::channel();
     log.read(from, limit, move |result| {
         // Nobody waits any more when the caller went away.

@@ -12,29 +12,27 @@ mod audit_writer;
 mod copies;
 mod expiry;
 mod handover;
-pub mod schedules;
 mod idle;
 mod resting;
+pub mod schedules;
 mod table;
+#[cfg(test)]
+pub(crate) mod tests;
 
-use danube_store::TopicLog;
-use danube_broker_telemetry::Clock;
 use crate::cluster_hooks::{BrokerLease, RemotePublisher};
+use crate::topic::{Arrivals, Attached, Route, TopicDeps, TopicHandle, VolatileOffsets};
+pub use attach::key_filters;
 use danube_broker_access::AccessControl;
+use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_node::storage::RemoteStorage;
 use danube_broker_node::{Availability, CatalogClient};
+use danube_broker_registry::Schemas;
+use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_telemetry::traces::Traces;
-use danube_core::Incarnation;
-use danube_store::Store;
-use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
-use danube_broker_node::CALL_TIMEOUT;
-use schedules::Schedules;
-use danube_broker_registry::Schemas;
-use crate::topic::{Arrivals, Attached, TopicDeps, Route, TopicHandle, VolatileOffsets};
 use danube_catalog as catalog;
 use danube_catalog::change::CreateTopic;
+use danube_core::Incarnation;
 use danube_core::idle::Idle;
 use danube_core::ownership::{Drain, Event, State};
 use danube_core::{
@@ -42,20 +40,23 @@ use danube_core::{
     TopicName,
 };
 use danube_store::Bounds;
+use danube_store::Store;
+use danube_store::TopicLog;
 use danube_wire::peer::Copies;
 use futures::FutureExt;
 use futures::future::{BoxFuture, lazy};
-use parking_lot::Mutex;
-pub use attach::key_filters;
 pub use handover::Suspended;
+use parking_lot::Mutex;
 pub use resting::Rest;
 use resting::Resting;
+use schedules::Schedules;
 use std::collections::{HashMap, HashSet, VecDeque};
-
 use std::sync::{Arc, Weak};
 use table::{Handle, Table, Unavailable};
+use tokio::sync::Semaphore;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 /// Ids remembered to be told "close" at their next health check.
 const CLOSING_LEN_MAX: usize = 65_536;
@@ -65,7 +66,8 @@ const LOADED_AT_ONCE: usize = 64;
 
 /// The topics that a broker serves.
 pub struct Topics {
-    pub(crate) deps: Arc<TopicDeps>, table: Table<TopicHandle>,
+    pub(crate) deps: Arc<TopicDeps>,
+    table: Table<TopicHandle>,
     volatile: Mutex<HashMap<TopicId, VolatileOffsets>>,
     closing: Arc<Mutex<Closing>>,
     /// Topics that expire, from the end of their actor on.
@@ -113,7 +115,6 @@ pub struct TopicsConfig {
     pub default_intent: Option<Intent>,
 }
 
-
 impl Route for Topics {
     fn served(&self, id: TopicId) -> BoxFuture<'_, Result<Option<TopicHandle>, Fault>> {
         self.get_by_id(id).boxed()
@@ -137,9 +138,11 @@ impl Route for Topics {
 impl Handle for TopicHandle {
     fn stop(&self, why: Drain) {
         TopicHandle::stop(self, why);
- }
+    }
 
- fn unpinned(&self) -> TopicHandle { TopicHandle::unpinned(self) }
+    fn unpinned(&self) -> TopicHandle {
+        TopicHandle::unpinned(self)
+    }
 }
 
 /// A topic that is gone may come back where the client looks next, so it is told to look again.
@@ -174,17 +177,36 @@ impl Topics {
     pub fn new(config: TopicsConfig) -> Arc<Topics> {
         Arc::new_cyclic(|topics: &Weak<Topics>| Topics {
             deps: Arc::new(TopicDeps {
-                catalog: config.catalog, store: config.store, storage: config.storage, schemas: config.schemas, metrics: config.metrics,
-                traces: config.traces, clock: config.clock, incarnation: config.incarnation, broker_url: config.broker_url,
-                publish_memory: config.publish_memory, lease: config.lease, route: topics.clone(), arrivals: Arrivals::start(config.clock),
+                catalog: config.catalog,
+                store: config.store,
+                storage: config.storage,
+                schemas: config.schemas,
+                metrics: config.metrics,
+                traces: config.traces,
+                clock: config.clock,
+                incarnation: config.incarnation,
+                broker_url: config.broker_url,
+                publish_memory: config.publish_memory,
+                lease: config.lease,
+                route: topics.clone(),
+                arrivals: Arrivals::start(config.clock),
             }),
-            table: Table::new(), volatile: Mutex::default(), closing: Arc::default(), unused: Arc::default(), resting: Arc::default(),
-            bare: Mutex::new((TopicId(0), Vec::new())), suspended: Mutex::default(), schedules: Schedules::default(),
-            access: config.access, availability: config.availability, remote: config.remote, stopping: config.stopping,
-            auto_create_topics: config.auto_create_topics, default_intent: config.default_intent,
+            table: Table::new(),
+            volatile: Mutex::default(),
+            closing: Arc::default(),
+            unused: Arc::default(),
+            resting: Arc::default(),
+            bare: Mutex::new((TopicId(0), Vec::new())),
+            suspended: Mutex::default(),
+            schedules: Schedules::default(),
+            access: config.access,
+            availability: config.availability,
+            remote: config.remote,
+            stopping: config.stopping,
+            auto_create_topics: config.auto_create_topics,
+            default_intent: config.default_intent,
         })
     }
-
 
     /// The number of the topic of that name.
     pub fn known(&self, name: &TopicName) -> Result<TopicId, Fault> {
@@ -340,7 +362,7 @@ impl Topics {
     ///
     /// # Errors
     /// As [`Topics::get`], and whatever the catalog refuses.
-    pub(crate) async fn get_or_make(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
+    pub async fn get_or_make(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
         match self.get(name).await {
             Err(fault) if fault.kind == FaultKind::NotFound && self.has_template(name) => {
                 self.get_or_create(name, Delivery::NonReliable).await
@@ -489,26 +511,22 @@ impl Topics {
     }
 
     /// The log of a topic that has one.
-///
-/// # Errors
-/// `Precondition` when the topic is `NonReliable`; `Retry` when it has just gone to another broker.
-pub fn log_of(
-    &self,
-    name: &TopicName,
-    topic: &catalog::Topic,
-) -> Result<TopicLog, Fault> {
-    match topic.delivery {
-        Delivery::Reliable if topic.owner != self.deps.catalog.node() => {
-            Err(Fault::retry(format!("broker {} serves topic `{name}`; try again", topic.owner)))
+    ///
+    /// # Errors
+    /// `Precondition` when the topic is `NonReliable`; `Retry` when it has just gone to another broker.
+    pub fn log_of(&self, name: &TopicName, topic: &catalog::Topic) -> Result<TopicLog, Fault> {
+        match topic.delivery {
+            Delivery::Reliable if topic.owner != self.deps.catalog.node() => Err(Fault::retry(
+                format!("broker {} serves topic `{name}`; try again", topic.owner),
+            )),
+            Delivery::Reliable => Ok(self.deps.store.topic(topic.id, topic.epoch)),
+            Delivery::NonReliable => Err(Fault::precondition(format!(
+                "topic `{name}` keeps no messages: it is NonReliable, and they go to who listens at that moment"
+            ))),
         }
-        Delivery::Reliable => Ok(self.deps.store.topic(topic.id, topic.epoch)),
-        Delivery::NonReliable => Err(Fault::precondition(format!(
-            "topic `{name}` keeps no messages: it is NonReliable, and they go to who listens at that moment"
-        ))),
     }
-}
 
-/// Tells those who wait for something from a topic that another broker has it.
+    /// Tells those who wait for something from a topic that another broker has it.
     pub fn has_gone(&self, id: TopicId) {
         self.resting.wake(id);
     }
@@ -516,7 +534,7 @@ pub fn log_of(
     /// Forgets what was kept for a topic that is deleted for good.
     pub(crate) fn forget(&self, id: TopicId) {
         self.volatile.lock().remove(&id);
-        
+
         self.resting.wake(id);
     }
 }
@@ -550,5 +568,3 @@ impl Closing {
         self.ids.remove(&id)
     }
 }
-
-

@@ -5,9 +5,9 @@
 //!
 //! Law: nobody waits for another's handshake, and there is an end to how many are under way.
 
-use danube_broker_telemetry::metrics::FAILURES;
 use super::{Arrived, GREETING_TIMEOUT, Seated, Seats};
 use crate::peer::Peer;
+use danube_broker_telemetry::metrics::FAILURES;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -27,7 +27,6 @@ const PART: usize = 4;
 const READ_LEN: usize = 64 << 10;
 /// What TLS begins with: a record of a handshake.
 const TLS: u8 = 22;
-
 
 /// Why one did; the number is its place in [`FAILURES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

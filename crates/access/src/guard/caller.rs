@@ -3,17 +3,17 @@
 //! A name that a caller gives is written down with the address it came from, because a name alone proves
 //! nothing. One that a token names is certain.
 
+use super::AccessControl;
 use super::Pass;
 use super::about::About;
-use danube_core::NodeId;
-use std::sync::Arc;
-use super::AccessControl;
 use crate::peer::{Connection, Peer};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
+use danube_core::NodeId;
 use danube_core::{Fault, NamespaceName, TopicName};
 use danube_keys::TokenOf;
 use danube_wire::peer::CLIENT_CONNECTION;
+use std::sync::Arc;
 use tonic::Request;
 
 /// The header in which our own tools say who uses them.

@@ -3,11 +3,11 @@
 //! The permission of a call is checked before its handler runs. What the resulting change requires
 //! in addition is checked here, so it is the same for every call that leads to that change.
 
-use danube_catalog::change::Outcome;
+use super::AccessControl;
 use super::{About, Caller};
 use danube_broker_telemetry::Clock;
-use super::AccessControl;
 use danube_catalog::Catalog;
+use danube_catalog::change::Outcome;
 use danube_catalog::change::{ATTRIBUTION_LEVEL, Change, Command};
 use danube_catalog::security::{Creator, Place, Requirement};
 use danube_core::{Fault, FaultKind};
@@ -43,7 +43,11 @@ impl Caller {
     ///
     /// # Errors
     /// As [`Caller::authorize_change`] and [`Catalog::check_ceilings`].
-    pub(crate) fn command(&self, control: &AccessControl, mut change: Change) -> Result<Command, Fault> {
+    pub(crate) fn command(
+        &self,
+        control: &AccessControl,
+        mut change: Change,
+    ) -> Result<Command, Fault> {
         let view = control.catalog.view();
         self.authorize_change(control, &view, &change)?;
         // Until an upgrade is finalized, older brokers could not read these records.
@@ -70,7 +74,11 @@ impl AccessControl {
     ///
     /// # Errors
     /// `Denied`, or the catalog's refusal.
-    pub async fn commit_and_wait_as(&self, change: impl Into<Change>, caller: &Caller) -> Result<Outcome, Fault> {
+    pub async fn commit_and_wait_as(
+        &self,
+        change: impl Into<Change>,
+        caller: &Caller,
+    ) -> Result<Outcome, Fault> {
         let command = caller.command(self, change.into())?.by(caller.by(""));
         self.catalog.commit_command_and_wait(command).await
     }
@@ -80,7 +88,11 @@ impl AccessControl {
     ///
     /// # Errors
     /// `Denied`, or the catalog's refusal.
-    pub async fn commit_and_wait_for(&self, change: impl Into<Change>, caller: &Caller) -> Result<Outcome, Fault> {
+    pub async fn commit_and_wait_for(
+        &self,
+        change: impl Into<Change>,
+        caller: &Caller,
+    ) -> Result<Outcome, Fault> {
         self.catalog.commit_command_and_wait(caller.command(self, change.into())?).await
     }
 

@@ -12,31 +12,28 @@ mod caller;
 mod changes;
 mod pass;
 
-
 pub use caller::{AnswersFor, Caller};
 pub use pass::Pass;
-
-
-use danube_broker_telemetry::Clock;
 
 use crate::audit::Audit;
 use crate::broker_auth::{BrokerAuth, no_broker};
 use crate::options::SecurityOptions;
-use crate::quota::Quotas;
-use danube_broker_node::CatalogClient;
-use std::sync::Arc;
 use crate::peer::Peer;
+use crate::quota::Quotas;
 use about::About;
 pub use about::Names;
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
+use danube_broker_node::CatalogClient;
+use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::{self, Access, Permission, Resource};
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_keys::{AuditEntry, NoBroker, TokenOf};
 use danube_wire::peer::{CLIENT_ADDRESS, HANDED_ON};
 use danube_wire::status::{code_name, to_status};
+use std::sync::Arc;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 
@@ -153,7 +150,9 @@ pub fn admit_session(control: &AccessControl, request: &Parts) -> Result<Pass, F
     let peer = request.extensions.get::<Peer>();
     let who = control.identify(&request.headers, peer);
     let allowed = who.as_ref().map_err(Fault::clone).and_then(|who| match who {
-        Some(who) => control.authorize(&control.catalog.view(), who, SESSION.permission, &About::Unknown),
+        Some(who) => {
+            control.authorize(&control.catalog.view(), who, SESSION.permission, &About::Unknown)
+        }
         None => Ok(()),
     });
     let pass = Pass::new(who.unwrap_or_default(), peer.cloned());
@@ -191,7 +190,11 @@ async fn begun(control: &AccessControl, entry: &AuditEntry) -> Result<(), Fault>
     })
 }
 
-async fn done(control: &AccessControl, entry: AuditEntry, refused: Option<&Fault>) -> Result<(), Fault> {
+async fn done(
+    control: &AccessControl,
+    entry: AuditEntry,
+    refused: Option<&Fault>,
+) -> Result<(), Fault> {
     control.audit.write(ended(entry, refused)).await.map_err(|fault| {
         Fault::internal(format!("it was done, but is not in the audit log: {}", fault.message))
     })
@@ -271,7 +274,9 @@ pub fn may_ask(
 /// Writes down who has made a call that is for brokers.
 pub fn turned_away(control: &AccessControl, call: &str, peer: Option<&Peer>, fault: &Fault) {
     let from = peer.map(|peer| peer.address().ip().to_string());
-    control.audit.denied_meanwhile(ended(entry(control, call, None, from, &About::Cluster), Some(fault)));
+    control
+        .audit
+        .denied_meanwhile(ended(entry(control, call, None, from, &About::Cluster), Some(fault)));
 }
 
 /// Where the client of a call is. Only a broker is believed that it is elsewhere.
@@ -283,7 +288,13 @@ fn origin(headers: &HeaderMap, peer: Option<&Peer>) -> Option<String> {
 }
 
 impl AccessControl {
-    pub fn new(catalog: CatalogClient, clock: Clock, security: SecurityOptions, audit: Audit, brokers: Option<Arc<BrokerAuth>>) -> AccessControl {
+    pub fn new(
+        catalog: CatalogClient,
+        clock: Clock,
+        security: SecurityOptions,
+        audit: Audit,
+        brokers: Option<Arc<BrokerAuth>>,
+    ) -> AccessControl {
         let quotas = Arc::new(Quotas::new(security.quota));
         AccessControl { catalog, clock, security, quotas, audit, brokers }
     }

@@ -6,10 +6,10 @@
 //!
 //! Law: no stream does for a second what its client may not do any more.
 
-use super::{About, SESSION};
-use danube_broker_telemetry::Clock;
 use super::AccessControl;
+use super::{About, SESSION};
 use crate::peer::Peer;
+use danube_broker_telemetry::Clock;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, TopicName};
 use danube_keys::TokenOf;
@@ -77,7 +77,8 @@ impl Pass {
     pub fn may(&self, control: &AccessControl, permission: Permission, topic: &TopicName) -> bool {
         let Some(who) = &self.who else { return true };
         let mut answers = self.answers.lock();
-        let may = control.may(&control.catalog.view(), who, permission, &About::Topic(topic.clone()));
+        let may =
+            control.may(&control.catalog.view(), who, permission, &About::Topic(topic.clone()));
         answers.insert((permission, topic.clone()), may);
         may
     }

@@ -2,16 +2,15 @@
 //!
 //! Law: nothing is removed that has the only copy of something, and a broker that is alone says that it is.
 
-use danube_broker_telemetry::Clock;
-use danube_broker_cluster::drain;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_cluster::drain;
+use danube_broker_telemetry::Clock;
 use danube_catalog::change::{FinalizeUpgrade, ForceMove, Outcome, RemoveBroker, SetBrokerState};
 use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_meta::{Enrol, Member};
 use danube_wire::proto::{control, danube_admin as proto};
-
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -29,7 +28,10 @@ const NAMED_MAX: usize = 100;
 const ANSWER: Duration = Duration::from_secs(10);
 
 pub(super) fn clustered(deps: &AdminDeps) -> Result<(), Fault> {
-    match deps.catalog.in_cluster() { true => Ok(()), false => Err(Fault::new( FaultKind::Unsupported,
+    match deps.catalog.in_cluster() {
+        true => Ok(()),
+        false => Err(Fault::new(
+            FaultKind::Unsupported,
             "this broker runs in standalone mode, a cluster of one; start it with --mode cluster, and others with \
              --join",
         )),

@@ -1,52 +1,52 @@
 //! The parts of the broker that the admin services use.
 
 use super::config::ConfigFiles;
-use danube_core::{Offset, SubscriptionId, TopicId, TopicName};
-use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet, VecDeque};
-use tokio::sync::Semaphore;
-use danube_broker_node::CatalogClient;
-use danube_broker_node::Addresses;
-use danube_broker_node::storage::RemoteStorage;
-use danube_broker_topics::Topics;
+use crate::status::BrokerStatus;
 use danube_broker_access::AccessControl;
 use danube_broker_access::connections::Connections;
-use danube_broker_registry::Schemas;
 use danube_broker_cluster::Inspector;
 use danube_broker_cluster::LoadManager;
 use danube_broker_cluster::StorageChecks;
+use danube_broker_node::Addresses;
+use danube_broker_node::CatalogClient;
+use danube_broker_node::storage::RemoteStorage;
+use danube_broker_registry::Schemas;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::logs::Logs;
-use danube_store::Store;
-use std::sync::Arc;
+use danube_broker_topics::Topics;
 use danube_core::Intent;
 use danube_core::WallMs;
-use crate::status::BrokerStatus;
+use danube_core::{Offset, SubscriptionId, TopicId, TopicName};
+use danube_store::Store;
+use parking_lot::Mutex;
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// The handles and settings that the handlers of the admin services share.
 pub struct AdminDeps {
-pub catalog: CatalogClient,
-pub topics: Arc<Topics>,
-pub access: Arc<AccessControl>,
-pub schemas: Arc<Schemas>,
-pub store: Arc<Store>,
-pub storage: Arc<RemoteStorage>,
-pub connections: Arc<Connections>,
-pub inspector: Arc<Inspector>,
-pub load: Arc<LoadManager>,
-pub storage_checks: Arc<StorageChecks>,
-pub status: Arc<BrokerStatus>,
-pub logs: Logs,
-pub clock: Clock,
-pub addresses: Addresses,
-/// The URL under which clients reach this broker.
-pub broker_url: String,
-pub started_at: WallMs,
-/// The intent of topics that are created without one.
-pub default_intent: Option<Intent>,
-/// The configuration that this broker was started with.
-pub config_files: Option<ConfigFiles>,
-pub state: AdminState,
+    pub catalog: CatalogClient,
+    pub topics: Arc<Topics>,
+    pub access: Arc<AccessControl>,
+    pub schemas: Arc<Schemas>,
+    pub store: Arc<Store>,
+    pub storage: Arc<RemoteStorage>,
+    pub connections: Arc<Connections>,
+    pub inspector: Arc<Inspector>,
+    pub load: Arc<LoadManager>,
+    pub storage_checks: Arc<StorageChecks>,
+    pub status: Arc<BrokerStatus>,
+    pub logs: Logs,
+    pub clock: Clock,
+    pub addresses: Addresses,
+    /// The URL under which clients reach this broker.
+    pub broker_url: String,
+    pub started_at: WallMs,
+    /// The intent of topics that are created without one.
+    pub default_intent: Option<Intent>,
+    /// The configuration that this broker was started with.
+    pub config_files: Option<ConfigFiles>,
+    pub state: AdminState,
 }
 
 /// State that admin calls share. Each field is locked by one kind of call only.
@@ -63,7 +63,12 @@ pub struct AdminState {
 
 impl Default for AdminState {
     fn default() -> AdminState {
-        AdminState { replaying: Mutex::default(), applying: Semaphore::new(1), ages: Mutex::default(), deleted_with_source: Mutex::default() }
+        AdminState {
+            replaying: Mutex::default(),
+            applying: Semaphore::new(1),
+            ages: Mutex::default(),
+            deleted_with_source: Mutex::default(),
+        }
     }
 }
 

@@ -3,8 +3,8 @@
 //! Law: it is answered without a quorum too, and by a broker that is alone.
 
 use super::cluster::state;
-use danube_broker_telemetry::Clock;
 use crate::admin::deps::AdminDeps;
+use danube_broker_telemetry::Clock;
 use danube_catalog::change::LEVEL;
 use danube_catalog::{Catalog, Diagnosis, Finding, Presence, Topic};
 use danube_core::{Fault, NodeId, TopicName};

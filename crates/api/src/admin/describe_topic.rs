@@ -1,8 +1,8 @@
 //! Everything there is to say about a topic: settings from the catalog, figures from its actors.
 
-use danube_broker_telemetry::Clock;
 use crate::admin::deps::AdminDeps;
 use danube_broker_registry as schema;
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::topic::{SubscriptionDescription, TopicDescription};
 use danube_catalog as catalog;
 use danube_catalog::settings::Unheard;
@@ -19,8 +19,12 @@ pub(super) async fn compatible(
 ) -> Result<proto::DescribeTopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
     let view = deps.catalog.view();
-    let topics: Vec<&catalog::Topic> =
-        deps.catalog.partitions(&name)?.iter().filter_map(|partition| view.topic(partition)).collect();
+    let topics: Vec<&catalog::Topic> = deps
+        .catalog
+        .partitions(&name)?
+        .iter()
+        .filter_map(|partition| view.topic(partition))
+        .collect();
     let subscriptions: BTreeSet<String> = topics
         .iter()
         .flat_map(|topic| topic.subscriptions.keys().map(ToString::to_string))

@@ -13,8 +13,8 @@ mod config;
 mod configure_topic;
 mod connections;
 mod create_topic;
-mod deps;
 mod delete_topic;
+mod deps;
 mod describe_cluster;
 mod describe_topic;
 mod desired_state;
@@ -40,10 +40,9 @@ mod templates;
 mod unload_topic;
 mod write_buffer;
 
-pub use config::ConfigFiles;
-pub use deps::{AdminDeps, AdminState};
 use crate::answer::Dispatcher;
 use crate::answer::{attributed, gathered, unary};
+pub use config::ConfigFiles;
 use danube_broker_registry as schema;
 use danube_core::{Delivery, Fault, NamespaceName, Offset, Position, TopicName};
 use danube_wire::proto::control::control_server::Control;
@@ -53,6 +52,7 @@ use danube_wire::proto::danube_admin::namespace_admin_server::NamespaceAdmin;
 use danube_wire::proto::danube_admin::security_admin_server::SecurityAdmin;
 use danube_wire::proto::danube_admin::topic_admin_server::TopicAdmin;
 use danube_wire::proto::{control, danube_admin as proto};
+pub use deps::{AdminDeps, AdminState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Admin {
     dispatcher: Dispatcher,
-deps: Arc<AdminDeps>,
+    deps: Arc<AdminDeps>,
 }
 
 impl Admin {

@@ -1,7 +1,7 @@
 //! What this broker said and did lately: lines of its log, and an hour of its metrics.
 
-use danube_broker_telemetry::Clock;
 use crate::admin::deps::AdminDeps;
+use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::logs::{self, LogLine, Wanted};
 use danube_broker_telemetry::metrics::{Selector, Told};
 use danube_core::{Fault, WallMs};

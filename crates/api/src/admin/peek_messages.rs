@@ -5,8 +5,8 @@
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_topics::scan;
 use danube_broker_registry as schema;
+use danube_broker_topics::scan;
 use danube_catalog as catalog;
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
 use danube_store::{ReadLimit, TopicLog};
@@ -39,7 +39,10 @@ pub(super) async fn call(
             "topic `{name}` has no subscription `{subscription}`; `danube ctl topics subscriptions \
              {name}` shows what it has"
         ))),
-        _ => schema::control::decode(&deps.schemas, &caller, merge(heads, request.limit as usize)).await,
+        _ => {
+            schema::control::decode(&deps.schemas, &caller, merge(heads, request.limit as usize))
+                .await
+        }
     }
 }
 

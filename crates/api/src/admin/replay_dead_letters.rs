@@ -15,9 +15,9 @@
 //! Cut short at any point, at most the batch at hand is published twice.
 
 use crate::admin::deps::AdminDeps;
+use bytes::Bytes;
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::scan;
-use bytes::Bytes;
 use danube_catalog::access::Permission;
 use danube_core::delivery::{Progress, ProgressRecord, Step};
 use danube_core::ids::partition_of;
@@ -131,8 +131,7 @@ pub(super) async fn compatible(
         }
         (batch.from, batch.end) = (Some(answer.next), Some(answer.end));
         if replayed >= max {
-            call(deps, caller, control::ReplayDeadLettersRequest { close: true, ..batch })
-                .await?;
+            call(deps, caller, control::ReplayDeadLettersRequest { close: true, ..batch }).await?;
             break;
         }
     }
@@ -222,8 +221,11 @@ impl Plan {
             ));
         }
         let payload = request.payload.map(Bytes::from);
-        let quota =
-            deps.access.quotas().publish_rate().filter(|_| caller.token().is_some() && !request.dry_run);
+        let quota = deps
+            .access
+            .quotas()
+            .publish_rate()
+            .filter(|_| caller.token().is_some() && !request.dry_run);
         let batch_len_max = quota.map_or(BATCH_LEN_MAX, |rate| rate.min(BATCH_LEN_MAX));
         Ok(Plan {
             caller,

@@ -4,8 +4,8 @@
 use super::peek_messages::latest;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_topics::scan;
 use danube_broker_registry::control::{documents, infer};
+use danube_broker_topics::scan;
 use danube_core::{Fault, Offset, TopicName};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::proto::danube_admin as proto;

@@ -3,10 +3,10 @@
 //! Whom this broker's own configuration allows everything counts as an administrator, so the last binding
 //! that makes one can go while such a one is left.
 
-use danube_broker_telemetry::Clock;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::rights;
+use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_catalog::change::{CreateBinding, CreateRole, DeleteBinding, DeleteRole, RevokeSubject};

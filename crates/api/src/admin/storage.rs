@@ -64,7 +64,9 @@ pub(super) async fn check_moves(deps: &AdminDeps, next: Option<&Storage>) -> Res
     let view = deps.catalog.view();
     let place = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
     match view.storage() {
-        Some(now) if next.map(place) != Some(place(now)) => deps.storage_checks.check_no_offloaded_segments().await,
+        Some(now) if next.map(place) != Some(place(now)) => {
+            deps.storage_checks.check_no_offloaded_segments().await
+        }
         _ => Ok(()),
     }
 }

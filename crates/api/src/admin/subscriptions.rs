@@ -16,7 +16,9 @@ pub(super) async fn list(
 ) -> Result<proto::SubscriptionListResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
     let view = deps.catalog.view();
-    let names: BTreeSet<String> = deps.catalog.partitions(&name)?
+    let names: BTreeSet<String> = deps
+        .catalog
+        .partitions(&name)?
         .iter()
         .filter_map(|partition| view.topic(partition))
         .flat_map(|topic| topic.subscriptions.keys().map(ToString::to_string))
@@ -104,7 +106,9 @@ pub(super) async fn get_dispatch(
     let topic = TopicName::parse(&request.topic)?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
     let view = deps.catalog.view();
-    let known = deps.catalog.partitions(&topic)?
+    let known = deps
+        .catalog
+        .partitions(&topic)?
         .iter()
         .filter_map(|partition| view.topic(partition))
         .find_map(|topic| topic.subscriptions.get(&subscription))

@@ -2,8 +2,8 @@
 //! answer comes when everything that was asked of it before is written. In a cluster it goes to another
 //! broker, with its partitions and dead letters, if one takes topics.
 
-use danube_broker_cluster::drain;
 use crate::admin::deps::AdminDeps;
+use danube_broker_cluster::drain;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::is_audit_topic;
 use danube_core::ownership::Drain;

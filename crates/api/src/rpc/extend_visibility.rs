@@ -4,9 +4,9 @@
 //! consumers, and the new holder is none of them.
 
 use super::Settled;
-use danube_broker_telemetry::Clock;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::topic::Verdict;
 use danube_core::Fault;
 use danube_core::delivery::Report;

@@ -8,8 +8,8 @@
 
 mod ack;
 mod cancel_task_tree;
-mod deps;
 mod create_producer;
+mod deps;
 mod extend_visibility;
 mod health_check;
 mod list_segment_descriptors;
@@ -22,11 +22,10 @@ mod subscribe;
 mod topic_lookup;
 mod topic_partitions;
 
-pub use deps::RpcDeps;
 use crate::answer::Dispatcher;
 use crate::answer::{admitted, attributed, method, unary};
-use danube_broker_cluster::gateway::relay::{Messages, relay};
 use danube_broker_access::guard::Caller;
+use danube_broker_cluster::gateway::relay::{Messages, relay};
 use danube_broker_topics::topic::{Claim, Verdict};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName};
@@ -37,6 +36,7 @@ use danube_wire::proto::danube::discovery_server::Discovery;
 use danube_wire::proto::danube::health_check_server::HealthCheck;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
 use danube_wire::proto::danube::storage_service_server::StorageService;
+pub use deps::RpcDeps;
 use std::sync::Arc;
 use tonic::Response;
 
@@ -44,7 +44,7 @@ use tonic::Response;
 #[derive(Clone)]
 pub struct Rpc {
     dispatcher: Dispatcher,
-deps: Arc<RpcDeps>,
+    deps: Arc<RpcDeps>,
 }
 
 impl Rpc {

@@ -7,9 +7,9 @@
 use super::spread;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_registry::Tagged;
-use danube_broker_topics::topic::TopicHandle;
-use danube_broker_topics::look_again;
 use danube_broker_telemetry::traces::Parent;
+use danube_broker_topics::look_again;
+use danube_broker_topics::topic::TopicHandle;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
 use danube_core::{Fault, Offset, ProducerId, TopicName};
@@ -36,7 +36,7 @@ pub(super) async fn call(
     let handle = deps.topics.get(&topic).await.map_err(look_again)?;
     let parent = parent(deps, &request);
     let arrived = deps.clock.elapsed();
-    let published = publish(deps, &handle, &topic, (producer, name), request).await;
+    let published = publish(&handle, &topic, (producer, name), request).await;
     if let Some(parent) = parent {
         let took = deps.clock.elapsed().saturating_sub(arrived);
         let result = published.as_ref().copied().map_err(|fault| fault.kind);
@@ -56,7 +56,6 @@ fn parent(deps: &RpcDeps, request: &proto::StreamMessage) -> Option<Parent> {
 }
 
 async fn publish(
-    deps: &Arc<RpcDeps>,
     handle: &TopicHandle,
     topic: &TopicName,
     (producer, name): (ProducerId, ProducerName),

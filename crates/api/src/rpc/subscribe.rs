@@ -3,7 +3,6 @@
 //! A subscription that this call makes starts after what was published before, unless that is still to be
 //! handled by somebody.
 
-
 use crate::rpc::deps::RpcDeps;
 use danube_broker_topics::topic::Subscribe;
 use danube_core::{Fault, SubscriptionName, TopicName};

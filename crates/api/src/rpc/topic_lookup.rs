@@ -1,10 +1,10 @@
 //! `Discovery/TopicLookup`: where a topic is served: for official clients here, whoever serves it, because most of them never
 //! leave the address that they first dialled. A native client says that it goes there, and is told where that is.
 
-use danube_broker_cluster::gateway::Place;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::peer::Peer;
+use danube_broker_cluster::gateway::Place;
 use danube_core::{Fault, TopicName};
 use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;

@@ -10,10 +10,13 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct NativeSchemas {
     dispatcher: Dispatcher,
-deps: Arc<danube_broker_registry::Schemas>,
+    deps: Arc<danube_broker_registry::Schemas>,
 }
 impl NativeSchemas {
-    pub fn new(dispatcher: Dispatcher, deps: Arc<danube_broker_registry::Schemas>) -> NativeSchemas {
+    pub fn new(
+        dispatcher: Dispatcher,
+        deps: Arc<danube_broker_registry::Schemas>,
+    ) -> NativeSchemas {
         NativeSchemas { dispatcher, deps }
     }
 }

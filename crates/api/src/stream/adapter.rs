@@ -9,9 +9,9 @@ pub(super) mod publish;
 
 use super::refusal::Refused;
 use super::session::{self, Incoming};
-use danube_broker_cluster::gateway::relay::session::ClientCall;
 use crate::stream::deps::SessionDeps;
 use danube_broker_access::guard::Pass;
+use danube_broker_cluster::gateway::relay::session::ClientCall;
 use danube_wire::proto::stream::Refusal;
 use danube_wire::stream::{BrokerFrame, ClientFrame};
 use futures::StreamExt;
@@ -57,7 +57,8 @@ impl Call {
     /// Opens a session at the broker at `url`. It ends with `UNAVAILABLE` if it breaks or this broker stops.
     async fn open_remote(&self, url: &str) -> Result<Session, Refused> {
         let (frames, outgoing) = mpsc::channel(CHANNEL_LEN);
-        let opened = self.client.open_session(&self.deps.gateway, url, ReceiverStream::new(outgoing));
+        let opened =
+            self.client.open_session(&self.deps.gateway, url, ReceiverStream::new(outgoing));
         let replies = opened.await.map_err(|why| {
             let reason =
                 format!("cannot forward to the topic's broker at `{url}`: {why}; try again");

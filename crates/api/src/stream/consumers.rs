@@ -6,10 +6,9 @@
 //! Law: an ack counts for the delivery that it names, and is answered once a restart would know of it.
 
 use super::outbox::{Outbox, SettleAnswer};
-use danube_broker_topics::Few;
-use danube_broker_telemetry::Clock;
 use crate::stream::deps::SessionDeps;
 use danube_broker_access::guard::Pass;
+use danube_broker_topics::Few;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{
     Claim, ClientHandle, OpenedStream, Outcome, QueueReader, Stay, Subscribe, Verdict, Wire, park,

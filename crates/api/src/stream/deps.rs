@@ -1,28 +1,28 @@
 //! The parts of the broker that native sessions use.
 
-use danube_broker_node::CatalogClient;
-use danube_broker_node::Availability;
-use danube_broker_topics::Topics;
 use danube_broker_access::AccessControl;
-use danube_broker_registry::Schemas;
 use danube_broker_cluster::gateway::Gateway;
+use danube_broker_node::Availability;
+use danube_broker_node::CatalogClient;
+use danube_broker_registry::Schemas;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::Traces;
-use tokio_util::sync::CancellationToken;
-use tokio::sync::Semaphore;
+use danube_broker_topics::Topics;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 /// The handles and settings that the handlers of native sessions share.
 pub struct SessionDeps {
-pub catalog: CatalogClient,
-pub topics: Arc<Topics>,
-pub access: Arc<AccessControl>,
-pub schemas: Arc<Schemas>,
-pub availability: Arc<Availability>,
-pub gateway: Arc<Gateway>,
-pub traces: Traces,
-pub clock: Clock,
-pub stopping: CancellationToken,
-/// One permit for each byte of publishes that may wait for the log.
-pub publish_memory: Arc<Semaphore>,
+    pub catalog: CatalogClient,
+    pub topics: Arc<Topics>,
+    pub access: Arc<AccessControl>,
+    pub schemas: Arc<Schemas>,
+    pub availability: Arc<Availability>,
+    pub gateway: Arc<Gateway>,
+    pub traces: Traces,
+    pub clock: Clock,
+    pub stopping: CancellationToken,
+    /// One permit for each byte of publishes that may wait for the log.
+    pub publish_memory: Arc<Semaphore>,
 }

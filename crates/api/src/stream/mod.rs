@@ -16,13 +16,13 @@ mod producers;
 mod refusal;
 mod session;
 
-pub use deps::SessionDeps;
 use crate::answer::Dispatcher;
 use crate::answer::answer;
 use danube_broker_access::guard::{self, Pass};
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::stream::ConsumeRequest;
 use danube_wire::stream::{BrokerFrame, ClientFrames, ConsumeResponse, Serve, SessionServer};
+pub use deps::SessionDeps;
 use session::Incoming;
 use std::sync::Arc;
 use tonic::codegen::BoxStream;
@@ -33,7 +33,7 @@ use tonic::{Status, Streaming};
 #[derive(Clone)]
 pub struct Sessions {
     dispatcher: Dispatcher,
-deps: Arc<SessionDeps>,
+    deps: Arc<SessionDeps>,
 }
 
 /// The server of `danube.stream.v1.Stream`, as a listener or a bench calls it.
@@ -65,12 +65,7 @@ impl Serve for Sessions {
         request: &Parts,
         requests: ClientFrames,
     ) -> Result<BoxStream<BrokerFrame>, Status> {
-        Ok(adapter::publish::serve(
-            &self.deps,
-            self.admit("publish", request)?,
-            request,
-            requests,
-        ))
+        Ok(adapter::publish::serve(&self.deps, self.admit("publish", request)?, request, requests))
     }
 
     fn consume(
@@ -78,11 +73,6 @@ impl Serve for Sessions {
         request: &Parts,
         requests: Streaming<ConsumeRequest>,
     ) -> Result<BoxStream<ConsumeResponse>, Status> {
-        Ok(adapter::consume::serve(
-            &self.deps,
-            self.admit("consume", request)?,
-            request,
-            requests,
-        ))
+        Ok(adapter::consume::serve(&self.deps, self.admit("consume", request)?, request, requests))
     }
 }

@@ -10,10 +10,10 @@
 
 use super::consumers::{Joined, Seat};
 use super::refusal::Refused;
-use danube_broker_topics::FastMap;
 use danube_broker_access::peer::{Role, Serves};
-use danube_broker_topics::topic::{BatchFault, Ended, QueueReader, Terms};
+use danube_broker_topics::FastMap;
 use danube_broker_topics::Rest;
+use danube_broker_topics::topic::{BatchFault, Ended, QueueReader, Terms};
 use danube_core::prefetch::Lines;
 use danube_core::turns::{Share, Turns};
 use danube_core::{SubscriptionName, TopicId, TopicPattern};

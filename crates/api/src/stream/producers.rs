@@ -9,14 +9,14 @@
 use super::outbox::{Outbox, PublishAnswer};
 use super::refusal::Refused;
 use crate::stream::deps::SessionDeps;
+use bytes::Bytes;
 use danube_broker_access::guard::Pass;
 use danube_broker_registry::{self as schema, Tagged, Wanted};
+use danube_broker_telemetry::traces::Parent;
 use danube_broker_topics::topic::{
     AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, Stay, TopicHandle,
 };
-use danube_broker_telemetry::traces::Parent;
 use danube_broker_topics::{FastMap, Few};
-use bytes::Bytes;
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;

@@ -5,8 +5,8 @@
 //! or while a message from before it is unfinished.
 
 use super::list::check_exists;
-use danube_broker_telemetry::Clock;
 use crate::tasks::deps::TaskDeps;
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::scan;
 use danube_catalog::Topic;
 use danube_catalog::change::CancelTree;

@@ -1,13 +1,13 @@
 //! The parts of the broker that the task service uses.
 
+use danube_broker_access::AccessControl;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::Topics;
-use danube_broker_access::AccessControl;
 use std::sync::Arc;
 
 /// The handles and settings that the handlers of the task service share.
 pub struct TaskDeps {
-pub catalog: CatalogClient,
-pub topics: Arc<Topics>,
-pub access: Arc<AccessControl>,
+    pub catalog: CatalogClient,
+    pub topics: Arc<Topics>,
+    pub access: Arc<AccessControl>,
 }

@@ -5,9 +5,9 @@
 //! Law: what is read is bounded, and the answer says what was left out.
 
 use super::row;
-use danube_broker_telemetry::Clock;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{Mark, Wanted};
 use danube_catalog::Topic;

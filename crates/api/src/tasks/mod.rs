@@ -11,17 +11,17 @@ mod probe;
 mod row;
 mod schedule;
 
-pub use deps::TaskDeps;
 use crate::answer::Dispatcher;
 use crate::answer::{attributed, gathered, unary};
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
+pub use deps::TaskDeps;
 use std::sync::Arc;
 
 #[derive(Clone)]
 pub struct TaskService {
     dispatcher: Dispatcher,
-deps: Arc<TaskDeps>,
+    deps: Arc<TaskDeps>,
 }
 
 pub fn server(dispatcher: Dispatcher, deps: &Arc<TaskDeps>) -> TasksServer<TaskService> {

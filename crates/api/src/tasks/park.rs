@@ -41,12 +41,8 @@ async fn change(
     let only =
         Some(subscription).filter(|it| !it.is_empty()).map(SubscriptionName::parse).transpose()?;
     check_exists(deps, &id)?;
-    let changed = deps
-        .topics
-        .get(&id.topic)
-        .await?
-        .change_task(only, Claim::of(id.offset, verdict))
-        .await?;
+    let changed =
+        deps.topics.get(&id.topic).await?.change_task(only, Claim::of(id.offset, verdict)).await?;
     if changed.is_empty() {
         return Err(Fault::precondition(format!(
             "task `{id}` {why_not}; see danube ctl tasks get {id}"

@@ -1,8 +1,8 @@
 //! Set, remove and list the schedules of a topic; [`danube_broker_topics::schedules`] fires them.
 
-use danube_broker_telemetry::Clock;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_telemetry::Clock;
 use danube_catalog::change::ConfigureTopic;
 use danube_catalog::{Schedule, TopicOverrides};
 use danube_core::{Fault, TopicName};
@@ -39,7 +39,9 @@ pub(super) async fn set(
         }
     }
     let next = set.schedules.values().next().map_or(0, next);
-    deps.access.commit_and_wait_as(ConfigureTopic { topic: topic.base(), set, clear }, &caller).await?;
+    deps.access
+        .commit_and_wait_as(ConfigureTopic { topic: topic.base(), set, clear }, &caller)
+        .await?;
     Ok(proto::SetScheduleResponse { next })
 }
 
@@ -50,7 +52,13 @@ pub(super) async fn list(
     let topic = TopicName::parse(&request.topic)?;
     let view = deps.catalog.view();
     let listed = schedules(deps, &topic)?.into_iter().map(|(name, schedule)| {
-        let is_suspended = danube_broker_topics::schedules::suspension(deps.access.security(), &view, &topic, &name).is_some();
+        let is_suspended = danube_broker_topics::schedules::suspension(
+            deps.access.security(),
+            &view,
+            &topic,
+            &name,
+        )
+        .is_some();
         let next = if is_suspended { 0 } else { next(&schedule) };
         proto::ListedSchedule { name, when: schedule.when(), next }
     });

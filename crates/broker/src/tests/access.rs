@@ -4,9 +4,9 @@ mod limits;
 mod tenants;
 
 use crate::broker::Broker;
-use danube_broker_telemetry::Clock;
 use crate::{BrokerOptions, Quota, SecurityOptions};
 use axum::http::{HeaderValue, Method, Request, Version, header};
+use danube_broker_telemetry::Clock;
 use danube_catalog::AUDIT_TOPIC;
 use danube_catalog::access::{CALLS, Permission, Resource};
 use danube_catalog::change::{Change, CreateBinding, CreateRole, DeleteBinding, RevokeSubject};
@@ -85,8 +85,7 @@ impl House {
     }
 
     async fn change(&self, change: impl Into<Change>) {
-        let meta = &self.broker.parts().catalog.meta();
-        meta.propose(change, Clock::wall()).await.expect("taken");
+        self.broker.parts().catalog.commit(change).await.expect("taken");
     }
 
     async fn bind(&self, who: &str, role: &str, scope: &Scope) {

@@ -1,11 +1,10 @@
 //! Topics behind the services that clients call, on a disk that can be told to refuse.
 
-use crate::tests::messages::LocalMessages;
-use danube_broker_telemetry::Clock;
-use crate::parts::Parts;
-use danube_broker_node::{Addresses, CALL_TIMEOUT};
 use crate::options::BrokerOptions;
+use crate::parts::Parts;
+use crate::tests::messages::LocalMessages;
 use danube_broker_api::rpc::Rpc;
+use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_topics::topic::ConsumerStream;
 use danube_catalog::TopicOverrides;
 use danube_catalog::change::{
@@ -385,7 +384,7 @@ async fn a_slow_listener_of_a_volatile_topic_sees_the_newest() {
     let house = House::open().await;
     house.create("/default/live", Some(Intent::Realtime)).await;
     let mut stream = house.consume("/default/live", "c").await;
-    let count = super::stream::FANOUT_LEN_MAX + 3;
+    let count = danube_broker_topics::topic::FANOUT_LEN_MAX + 3;
     for number in 0..count {
         house.publish("/default/live", &number.to_string()).await.expect("never waits");
     }
@@ -427,7 +426,11 @@ async fn a_message_that_is_answered_before_it_is_written_is_delivered_after() {
     // An ack is answered before it is written, too.
     let handle = house.parts.topics.get(&topic("/default/t")).await.expect("is served");
     let (tell, written) = tokio::sync::oneshot::channel();
-    handle.0.log.as_ref().expect("has one").once_written(|| tell.send(()).expect("is awaited"));
+    house
+        .parts
+        .store
+        .topic(handle.identity().id, handle.identity().epoch)
+        .once_written(|| tell.send(()).expect("is awaited"));
     written.await.expect("is called");
 
     let stands = house.disk.stands.lock();

@@ -1,10 +1,10 @@
 //! Topics that expire while clients use them, in a whole broker that is asked without a network. Hours
 //! pass as an argument.
 
-use crate::tests::messages::LocalMessages;
 use crate::broker::Broker;
-use crate::parts::Parts;
 use crate::options::BrokerOptions;
+use crate::parts::Parts;
+use crate::tests::messages::LocalMessages;
 use danube_broker_api::rpc::Rpc;
 use danube_core::name::ProducerName;
 use danube_core::ownership::Drain;

@@ -2,8 +2,8 @@
 //! own looks at the topics go on beside those of the tests.
 
 use crate::broker::Broker;
-use crate::parts::Parts;
 use crate::options::BrokerOptions;
+use crate::parts::Parts;
 use danube_broker_topics::topic::{AccessMode, QueueReader, Subscribe, TopicHandle, Wire};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Delivery, Offset, ProducerId, SubscriptionName, SubscriptionType, TopicName};

@@ -4,7 +4,7 @@ mod access;
 mod disk_faults;
 mod expiry;
 mod idle;
-mod loading;
+
 mod messages;
 mod reconcile;
 mod reliable;
@@ -22,9 +22,17 @@ use danube_store::Store;
 use std::sync::Arc;
 
 /// Builds a standalone broker without listeners.
-fn start_parts(options: &BrokerOptions, meta: Meta, store: Store, incarnation: Incarnation) -> Arc<Parts> {
+fn start_parts(
+    options: &BrokerOptions,
+    meta: Meta,
+    store: Store,
+    incarnation: Incarnation,
+) -> Arc<Parts> {
     let (broker, http) = (options.broker_addr, options.http_addr);
     let addresses = Addresses { broker, admin: broker, http };
     let broker_url = "http://broker:6650".to_owned();
-    Parts::start(options, Opened { meta, store, disk: None, incarnation, membership: None, addresses, broker_url })
+    Parts::start(
+        options,
+        Opened { meta, store, disk: None, incarnation, membership: None, addresses, broker_url },
+    )
 }

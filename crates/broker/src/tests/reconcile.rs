@@ -1,7 +1,6 @@
 //! What becomes of topics when the catalog changes, in a whole broker that is asked without a network.
 
 use crate::broker::Broker;
-use danube_broker_telemetry::Clock;
 use crate::parts::Parts;
 use crate::{BrokerOptions, StorageOptions};
 use danube_broker_topics::topic::{AccessMode, Claim, Subscribe, TopicHandle, Verdict, Wire};

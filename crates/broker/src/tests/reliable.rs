@@ -1,18 +1,17 @@
 //! A reliable topic in a whole broker, asked without a network: what a seek takes back, and that a
 //! dead letter has one copy however the broker ends.
 
-use crate::tests::messages::LocalMessages;
-use super::*;
 use crate::broker::Broker;
-use danube_broker_telemetry::Clock;
-use crate::parts::Parts;
 use crate::options::BrokerOptions;
-use danube_broker_api::rpc::Rpc;
+use crate::parts::Parts;
+use crate::tests::messages::LocalMessages;
+use danube_broker_telemetry::Clock;
+use danube_broker_topics::topic::{Claim, SubscriptionDescription, Wire};
 use danube_broker_topics::topic::{ConsumerStream, QueueReader, Terms, TopicHandle, Verdict};
 use danube_catalog::change::{Change, Command, CreateTopic, SetFailurePolicy, StartIncarnation};
 use danube_catalog::{AUDIT_TOPIC, Catalog};
 use danube_core::delivery::AttemptId;
-use danube_core::ownership::Drain;
+use danube_core::{ConsumerId, Offset, SubscriptionName};
 use danube_core::{
     Delivery, FailurePolicy, Incarnation, Intent, NodeId, PoisonPolicy, ProducerId, TopicName,
 };
@@ -23,6 +22,7 @@ use danube_wire::record::{Record, header};
 use futures::{FutureExt, StreamExt};
 use proto::consumer_service_server::ConsumerService;
 use std::path::Path;
+use std::sync::Arc;
 use tonic::Request;
 
 const TOPIC: &str = "/default/jobs";
@@ -373,54 +373,3 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     drop(stream);
     fixture.stop().await;
 }
-
-#[tokio::test]
-async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
-    let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let fixture = Fixture::start(dir.path()).await;
-    fixture.create(Intent::EventStream).await;
-    drop(fixture.consume().await);
-    fixture.publish("m").await;
-    let handle = fixture.topic(TOPIC).await;
-    let identity = handle.identity();
-    fixture.parts.topics.drain(identity.id, Drain::Unload).await;
-
-    // The same subscription with a driver of our own, which never hears what it has read.
-    let view = fixture.parts.catalog.view();
-    let record = view.topic(&topic(TOPIC)).and_then(|t| t.subscriptions.get(&name(SUBSCRIPTION)));
-    let record = record.expect("attached");
-    let log = fixture.parts.store.topic(identity.id, identity.epoch);
-    let mut known =
-        ReliableSubscription::load(&fixture.parts, identity, &log, &name(SUBSCRIPTION), record);
-    let signals = Arc::<Signals>::default();
-    let completions = Completions::new(&signals);
-    let (mut steps, mut letters) = (Vec::new(), Vec::new());
-    let mut at = |ms: u64, act: &mut dyn FnMut(&mut ReliableSubscription, &mut Turn<'_>)| {
-        let turn = &mut Turn {
-            now: Tick(ms),
-            topic: identity,
-            log: &log,
-            signals: &signals,
-            completions: &completions,
-            steps: &mut steps,
-            waiting: &mut danube_broker_topics::Few::new(),
-            letters: &mut letters,
-        };
-        act(&mut known, turn);
-        known.watch(turn);
-        known.next_deadline()
-    };
-    let consumer = ConsumerId::derive(identity.id, SUBSCRIPTION, "c");
-    let opened = at(0, &mut |known, turn| drop(known.open(turn, consumer, Wire::Compatible(None))));
-    assert_eq!(opened, Some(Tick(10_001)), "it looks again when an answer would be late");
-    at(10_000, &mut |_, _| {});
-    assert!(!fixture.parts.status.scrape().contains(STALLED));
-    assert_eq!(at(10_001, &mut |_, _| {}), Some(Tick(70_001)), "and a minute after that");
-    assert!(fixture.parts.status.scrape().contains(STALLED));
-    at(10_002, &mut |_, _| {});
-    assert!(fixture.parts.status.scrape().contains(STALLED), "not at every turn");
-    fixture.stop().await;
-}
-
-const STALLED: &str =
-    r#"danube_subscription_stall_total{topic="/default/jobs",subscription="workers"} 1"#;

@@ -1,8 +1,8 @@
 //! The native session through a real listener, with the client that any language would generate.
 
 use crate::broker::Broker;
-use crate::parts::Parts;
 use crate::options::BrokerOptions;
+use crate::parts::Parts;
 use danube_catalog::change::{Change, CreateTopic, DeleteTopic};
 use danube_core::ownership::Drain;
 use danube_core::{Delivery, Intent, SubscriptionName, TopicName, TopicPattern};

@@ -15,6 +15,6 @@ impl Parts {
         };
         let pattern = danube_core::TopicPattern::parse(pattern).expect("well formed");
         let set = danube_catalog::change::SetTemplate { pattern, template };
-        self.deps.catalog.commit(set).await.expect("taken");
+        self.catalog.commit(set).await.expect("taken");
     }
 }

@@ -5,12 +5,11 @@
 //! the clients see goes into one history, which is checked as it grows and at the end. Case U23, its
 //! first half.
 
+use crate::broker::Broker;
+use crate::options::BrokerOptions;
+use crate::parts::Parts;
 use crate::tests::messages::LocalMessages;
 use danube_broker_api::admin::Admin;
-use crate::broker::Broker;
-use danube_broker_telemetry::Clock;
-use crate::parts::Parts;
-use crate::options::BrokerOptions;
 use danube_broker_api::rpc::Rpc;
 use danube_broker_topics::scan;
 use danube_catalog::change::{CreateTopic, SetFailurePolicy};

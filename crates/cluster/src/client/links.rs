@@ -4,14 +4,11 @@
 //!
 //! Law: in a secured cluster both ends show the certificate that they have at that moment.
 
-use danube_broker_telemetry::Clock;
 use danube_broker_access::{BrokerAuth, SecurityOptions};
+use danube_broker_telemetry::Clock;
+use danube_keys::{BrokerTrust, Certificate, TlsServer};
 use danube_wire::connect::peer::PeerConnectError;
-use axum::http::HeaderMap;
-use danube_core::{Fault, FaultKind};
-use danube_keys::{BrokerTrust, Certificate, NoBroker, TlsServer};
-use danube_wire::connect::{Channel, ConnectError, Connector, Credentials};
-use danube_wire::peer::HANDED_ON;
+use danube_wire::connect::{Channel, Connector, Credentials};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,8 +23,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 pub struct Links {
     connector: Connector,
     /// Provides the client certificate in a secured cluster.
-tls: Option<TlsServer>,
-auth: Arc<BrokerAuth>,
+    tls: Option<TlsServer>,
+    auth: Arc<BrokerAuth>,
     made: Mutex<HashMap<String, Link>>,
 }
 
@@ -41,7 +38,7 @@ impl Links {
     /// # Errors
     /// A sentence: the others would not take this broker for one.
     pub fn new(security: &SecurityOptions, host: String) -> Result<Links, String> {
-let (credentials, introduction, secured) = match (&security.tls, &security.tokens, &security.authority) {
+        let (credentials, introduction, secured) = match (&security.tls, &security.tokens, &security.authority) {
             (None, None, _) => (Credentials::default(), host, None),
             (Some(tls), Some(key), Some(path)) => {
                 let unreadable = |why: String| format!("cannot read {}: {why}", path.display());
@@ -66,11 +63,13 @@ let (credentials, introduction, secured) = match (&security.tls, &security.token
             introduction,
         };
         let (tls, trust) = secured.unzip();
-Ok(Links { connector, tls, auth: Arc::new(BrokerAuth::new(trust)), made: Mutex::default() })
-}
+        Ok(Links { connector, tls, auth: Arc::new(BrokerAuth::new(trust)), made: Mutex::default() })
+    }
 
-/// Returns the check for calls from other brokers.
-pub fn auth(&self) -> &Arc<BrokerAuth> { &self.auth }
+    /// Returns the check for calls from other brokers.
+    pub fn auth(&self) -> &Arc<BrokerAuth> {
+        &self.auth
+    }
 
     /// The way to `address`. It is served by the runtime that asks for it first.
     pub(crate) async fn to(&self, address: &str) -> Result<Channel, PeerConnectError> {
@@ -86,6 +85,4 @@ pub fn auth(&self) -> &Arc<BrokerAuth> { &self.auth }
         self.made.lock().insert(address.to_owned(), Link { channel: channel.clone(), shown });
         Ok(channel)
     }
-
 }
-

@@ -6,25 +6,20 @@
 //! Law: the owner answers each by the method that a client would have called, with that client's token.
 
 use super::{Peers, lost};
-use danube_wire::peer::peer_client::PeerClient;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use axum::response::IntoResponse;
 use bytes::Bytes;
 use danube_wire::peer::Tunnelled;
-use danube_wire::proto::danube::consumer_service_server::ConsumerService;
-use danube_wire::proto::danube::producer_service_server::ProducerService;
-use danube_wire::status::to_status;
-use danube_wire::unary::{Client, Message, Outgoing, decode};
-use futures::{Stream, StreamExt};
+use danube_wire::peer::peer_client::PeerClient;
+use danube_wire::unary::Outgoing;
+use futures::StreamExt;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use tonic::body::Body;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status};
 
 pub(crate) const SEND: &str = "/danube.ProducerService/SendMessage";
 pub(crate) const ACK: &str = "/danube.ConsumerService/Ack";
@@ -138,6 +133,3 @@ pub(crate) fn unpack(packed: &[Bytes]) -> MetadataMap {
         .for_each(|(name, value)| drop(headers.try_insert(name, value)));
     MetadataMap::from_headers(headers)
 }
-
-
-

@@ -9,9 +9,9 @@ pub mod session;
 
 use super::{Gateway, Place, carried, hold, may_pass, moved};
 use crate::client::lost;
+use bytes::Bytes;
 use danube_broker_access::guard;
 use danube_broker_topics::topic::ConsumerStream;
-use bytes::Bytes;
 use danube_catalog::access::Permission;
 use danube_core::{ConsumerId, NodeId, TopicName};
 use danube_wire::delivery::Sent;
@@ -39,7 +39,6 @@ pub enum Messages {
     /// Of one that is not.
     There(BoxStream<'static, Result<Sent, Status>>),
 }
-
 
 impl Stream for Messages {
     type Item = Result<Sent, Status>;
@@ -142,10 +141,8 @@ impl Relay {
             if !may_pass(&status) {
                 return self.end(status);
             }
-            
-            if let Err(status) =
-                hold(&self.gateway, (self.until, 0), status.message()).await
-            {
+
+            if let Err(status) = hold(&self.gateway, (self.until, 0), status.message()).await {
                 return self.end(status);
             }
         }

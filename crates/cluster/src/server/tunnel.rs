@@ -14,7 +14,9 @@ use tonic::{Request, Status, Streaming};
 /// Calls of one tunnel that the owner works on at a time.
 const SERVED_MAX: usize = 16_384;
 
-pub(super) fn answers<S: ProducerService + ConsumerService + Clone>(rpc: S, stopping: CancellationToken,
+pub(super) fn answers<S: ProducerService + ConsumerService + Clone>(
+    rpc: S,
+    stopping: CancellationToken,
     calls: Request<Streaming<Tunnelled>>,
 ) -> impl Stream<Item = Result<Tunnelled, Status>> + use<S> {
     let (opened, extensions, calls) = calls.into_parts();

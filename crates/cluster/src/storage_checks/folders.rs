@@ -6,7 +6,6 @@
 use super::StorageChecks;
 use crate::background::blocking;
 use danube_broker_node::storage;
-
 use danube_catalog::{Catalog, Presence};
 use danube_core::{Fault, NodeId};
 use danube_tier::{Backend, check_folder};
@@ -43,48 +42,52 @@ fn folders(view: &Catalog) -> Folders {
     view.brokers().filter_map(|(node, _)| folder(node)).collect()
 }
 
-
-
-
 impl StorageChecks {
-/// Collects the checks of all live brokers; `None` for one that does not report in time.
-pub async fn check_all_folders(
-    &self,
-    members: &[Presence],
-) -> BTreeMap<NodeId, Option<Unusable>> {
-    let folders = folders(&self.catalog.view());
-    let live =
-        members.iter().filter(|member| member.is_alive && folders.contains_key(&member.node));
-    let requests: Vec<_> = live.map(|member| self.request(member.node)).collect();
-    join_all(requests).await.into_iter().collect()
-}
+    /// Collects the checks of all live brokers; `None` for one that does not report in time.
+    pub async fn check_all_folders(
+        &self,
+        members: &[Presence],
+    ) -> BTreeMap<NodeId, Option<Unusable>> {
+        let folders = folders(&self.catalog.view());
+        let live =
+            members.iter().filter(|member| member.is_alive && folders.contains_key(&member.node));
+        let requests: Vec<_> = live.map(|member| self.request(member.node)).collect();
+        join_all(requests).await.into_iter().collect()
+    }
 
-async fn request(&self, node: NodeId) -> (NodeId, Option<Unusable>) {
-    let unusable = async {
-        if node == self.catalog.node() { return self.unusable_folders().await.ok(); }
-let response = self.peers.call(node, |mut peer| async move { peer.check_folders(Empty {}).await });
-serde_json::from_slice(&response.await.ok()?.body).ok() };
-    (node, timeout(CHECK_TIMEOUT, unusable).await.ok().flatten())
-}
+    async fn request(&self, node: NodeId) -> (NodeId, Option<Unusable>) {
+        let unusable = async {
+            if node == self.catalog.node() {
+                return self.unusable_folders().await.ok();
+            }
+            let response =
+                self.peers.call(node, |mut peer| async move { peer.check_folders(Empty {}).await });
+            serde_json::from_slice(&response.await.ok()?.body).ok()
+        };
+        (node, timeout(CHECK_TIMEOUT, unusable).await.ok().flatten())
+    }
 
-/// Runs this broker's check.
-pub(crate) async fn unusable_folders(&self) -> Result<Unusable, Fault> {
-    let folders = folders(&self.catalog.view());
-    let Some(own) = folders.get(&self.catalog.node()).cloned()
-    else {
-        return Err(Fault::retry("this broker knows of no shared directory yet"));
-    };
-    let mut last_pass = Arc::clone(&self.folders_passed).lock_owned().await;
-    blocking(move || {
-        if last_pass.as_ref().is_some_and(|(last, at)| *last == folders && at.elapsed() < PASS_TTL)
-        {
-            return Unusable::new();
-        }
-        let failures = folders.iter().filter_map(|(owner, folder)| {
-            Some((*owner, check_folder(folder, &own).err()?.to_string()))
-        });
-        let failures: Unusable = failures.collect();
-        *last_pass = failures.is_empty().then(|| (folders, Instant::now()));
-        failures }).await
-}
+    /// Runs this broker's check.
+    pub(crate) async fn unusable_folders(&self) -> Result<Unusable, Fault> {
+        let folders = folders(&self.catalog.view());
+        let Some(own) = folders.get(&self.catalog.node()).cloned() else {
+            return Err(Fault::retry("this broker knows of no shared directory yet"));
+        };
+        let mut last_pass = Arc::clone(&self.folders_passed).lock_owned().await;
+        blocking(move || {
+            if last_pass
+                .as_ref()
+                .is_some_and(|(last, at)| *last == folders && at.elapsed() < PASS_TTL)
+            {
+                return Unusable::new();
+            }
+            let failures = folders.iter().filter_map(|(owner, folder)| {
+                Some((*owner, check_folder(folder, &own).err()?.to_string()))
+            });
+            let failures: Unusable = failures.collect();
+            *last_pass = failures.is_empty().then(|| (folders, Instant::now()));
+            failures
+        })
+        .await
+    }
 }

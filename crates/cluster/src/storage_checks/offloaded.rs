@@ -8,36 +8,41 @@ use danube_core::{Fault, NodeId};
 use danube_wire::peer::Empty;
 use futures::future::try_join_all;
 
-
-
-
 impl StorageChecks {
-/// Refuses to do without the present store while any broker needs it, or cannot be asked.
-pub async fn check_no_offloaded_segments(&self) -> Result<(), Fault> {
-    let view = self.catalog.view();
-    let own = self.catalog.node();
-    let others = view.brokers().map(|(node, _)| node).filter(|node| *node != own);
-    let asked: Vec<_> = others.chain([own]).map(|node| self.check(node)).collect();
-    try_join_all(asked).await.map(drop)
-}
+    /// Refuses to do without the present store while any broker needs it, or cannot be asked.
+    pub async fn check_no_offloaded_segments(&self) -> Result<(), Fault> {
+        let view = self.catalog.view();
+        let own = self.catalog.node();
+        let others = view.brokers().map(|(node, _)| node).filter(|node| *node != own);
+        let asked: Vec<_> = others.chain([own]).map(|node| self.check(node)).collect();
+        try_join_all(asked).await.map(drop)
+    }
 
-async fn check(&self, node: NodeId) -> Result<(), Fault> {
-    let count = match node == self.catalog.node() { true => self.offloaded_segments()?, false => { let response = self.peers.call(node, |mut peer| async move { peer.away(Empty {}).await }).await.map_err(|fault| {
+    async fn check(&self, node: NodeId) -> Result<(), Fault> {
+        let count = match node == self.catalog.node() {
+            true => self.offloaded_segments()?,
+            false => {
+                let response = self.peers.call(node, |mut peer| async move { peer.away(Empty {}).await }).await.map_err(|fault| {
             Fault::precondition(format!(
                 "{}, and may have older messages in the present store only; bring it back, or remove it from the cluster",
                 fault.message
             ))
-        })?; serde_json::from_slice(&response.body).map_err(|error| Fault::internal(error.to_string()))? } }; match count {
-        0 => Ok(()),
-        count => Err(Fault::precondition(format!(
-            "{count} files of older messages of broker {node} are in the present store only; they come back, given room, \
+        })?;
+                serde_json::from_slice(&response.body)
+                    .map_err(|error| Fault::internal(error.to_string()))?
+            }
+        };
+        match count {
+            0 => Ok(()),
+            count => Err(Fault::precondition(format!(
+                "{count} files of older messages of broker {node} are in the present store only; they come back, given room, \
              after danube ctl cluster wal --clear-retention, and with storage.local_bytes_max 0"
-        ))),
+            ))),
+        }
     }
-}
 
-/// Returns the number of this broker's segments that exist only in remote storage.
-pub(crate) fn offloaded_segments(&self) -> Result<usize, Fault> {
-self.storage.files_away(&self.log_dir)
-}
+    /// Returns the number of this broker's segments that exist only in remote storage.
+    pub(crate) fn offloaded_segments(&self) -> Result<usize, Fault> {
+        self.storage.files_away(&self.log_dir)
+    }
 }

@@ -1,23 +1,10 @@
 //! Maps the storage settings in the catalog to the location of each broker's log.
 
-use danube_broker_telemetry::Clock;
-use danube_catalog::{Catalog, OnWaitTimeout, Storage, WriteBuffer};
-use danube_core::intent::Persistence;
-use danube_core::{Fault, NodeId};
-use danube_meta::Meta;
-use danube_store::{Bases, Cutter, Store};
-use danube_tier::{
-    AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, LocalRetention, OwnerError,
-    Place, PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, States, begin, watch,
-};
-use parking_lot::Mutex;
-use std::convert::Infallible;
+use danube_catalog::{OnWaitTimeout, Storage, WriteBuffer};
+use danube_core::NodeId;
+use danube_tier::{Backend, Buffer, Place, PlaceError};
 use std::io::ErrorKind;
-use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
-use tokio::sync::{Notify, watch as watched};
-use tokio::task::AbortHandle;
+use std::time::Duration;
 
 /// The write buffer that the catalog names.
 pub fn buffer(config: &WriteBuffer) -> Buffer {

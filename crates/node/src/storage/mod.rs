@@ -13,17 +13,16 @@ use danube_core::Fault;
 use danube_store::Store;
 use tokio::sync::oneshot;
 
-    /// Waits until the shared store has all that was written so far.
-    ///
-    /// # Errors
-    /// `Retry`: it does not have it in time.
-    pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
-        let (tell, told) = oneshot::channel();
-        store.when_shipped(move |outcome| drop(tell.send(outcome)));
-        let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, told).await else {
-            let why =
-                "the shared store does not take the log; see danube ctl cluster storage status";
-            return Err(Fault::retry(why));
-        };
-        Ok(outcome?)
-    }
+/// Waits until the shared store has all that was written so far.
+///
+/// # Errors
+/// `Retry`: it does not have it in time.
+pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
+    let (tell, told) = oneshot::channel();
+    store.when_shipped(move |outcome| drop(tell.send(outcome)));
+    let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, told).await else {
+        let why = "the shared store does not take the log; see danube ctl cluster storage status";
+        return Err(Fault::retry(why));
+    };
+    Ok(outcome?)
+}

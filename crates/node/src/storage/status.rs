@@ -3,21 +3,11 @@
 //! Invariant: a publish is refused when losing this machine could lose more than its topic's
 //! persistence level allows.
 
-use danube_broker_telemetry::Clock;
-
-use danube_catalog::{Catalog, OnWaitTimeout, Storage, WriteBuffer};
+use danube_core::Fault;
 use danube_core::intent::Persistence;
-use danube_core::{Fault, NodeId};
-use danube_meta::Meta;
-use danube_store::{Bases, Cutter, Store};
-use danube_tier::{
-    AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, LocalRetention, OwnerError,
-    Place, PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, States, begin, watch,
-};
+use danube_store::Store;
+use danube_tier::{AwayDisk, Costs, Pulse, Requests, Shipped, States};
 use parking_lot::Mutex;
-use std::convert::Infallible;
-use std::io::ErrorKind;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch as watched};
@@ -299,13 +289,3 @@ impl RemoteStorage {
         }
     }
 }
-
-
-
-
-
-
-
-
-
-

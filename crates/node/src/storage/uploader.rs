@@ -3,25 +3,21 @@
 
 use super::location::{buffer, place_made};
 use super::status::{CUT_OFF, Live, RemoteStorage, State};
-use crate::availability::mark_alive;
+use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Catalog, OnWaitTimeout, Storage, WriteBuffer};
-use danube_core::intent::Persistence;
-use danube_core::{Fault, NodeId};
+use danube_catalog::{Catalog, OnWaitTimeout, Storage};
 use danube_meta::Meta;
-use danube_store::{Bases, Cutter, Store};
+use danube_store::{Bases, Cutter};
 use danube_tier::{
-    AwayDisk, Backend, Beside, Buffer, BufferError, Buffering, Costs, LocalRetention, OwnerError,
-    Place, PlaceError, Pulse, Requests, ShipError, Shipped, Shipping, States, begin, watch,
+    Beside, BufferError, Buffering, LocalRetention, OwnerError, PlaceError, ShipError, Shipped,
+    Shipping, begin, watch,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
-use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, watch as watched};
-use tokio::task::AbortHandle;
+use tokio::sync::watch as watched;
 
 /// Pause before it is tried once more to begin.
 const PAUSE: Duration = Duration::from_secs(5);

@@ -12,8 +12,8 @@
 
 use super::Schemas;
 use crate::compiled::Compiled;
-use danube_broker_telemetry::metrics::{MisfitKind, TopicMetrics};
 use arc_swap::{ArcSwapOption, Guard};
+use danube_broker_telemetry::metrics::{MisfitKind, TopicMetrics};
 use danube_catalog::{self as catalog, Catalog, Subject};
 use danube_core::{Fault, SchemaId, SubjectName, Tick, TopicName, ValidationPolicy};
 use danube_schema::{PayloadLimits, Schema};

@@ -3,7 +3,6 @@
 //! Law: gathering it waits for nothing but short locks of the log; a system without `/proc` shows
 //! the figures of the process as 0.
 
-
 use danube_core::NodeId;
 use danube_meta::MetaStats;
 use danube_store::{FLUSH_BOUNDS_US, StoreStats};

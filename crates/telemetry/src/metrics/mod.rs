@@ -28,7 +28,6 @@ pub use figures::{ADDRESSES, FAILURES, Figures, Process};
 pub use history::{PAUSE as HISTORY_PAUSE, Told};
 pub use selector::Selector;
 
-
 use danube_core::delivery::{Note, Stats};
 use danube_core::prefetch::Lines;
 use danube_core::{FaultKind, SubscriptionName, TopicName, ValidationPolicy, WallMs};

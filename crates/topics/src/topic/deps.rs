@@ -1,20 +1,20 @@
 //! What a topic actor uses of the rest of the broker.
 
+use super::{Arrivals, TopicHandle, VolatileOffsets};
 use crate::cluster_hooks::BrokerLease;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::RemoteStorage;
+use danube_broker_registry::Schemas;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_telemetry::traces::Traces;
 use danube_core::Incarnation;
-use danube_store::Store;
-use tokio::sync::Semaphore;
-use super::{Arrivals, TopicHandle, VolatileOffsets};
-use danube_broker_registry::Schemas;
 use danube_core::{Fault, TopicId, TopicName};
+use danube_store::Store;
 use danube_wire::peer::Copies;
 use futures::future::BoxFuture;
 use std::sync::{Arc, Weak};
+use tokio::sync::Semaphore;
 
 /// The way from one topic to another.
 pub(crate) trait Route: Send + Sync {
@@ -30,8 +30,6 @@ pub(crate) trait Route: Send + Sync {
     /// The offsets of a topic that keeps nothing; the same ones when it is loaded again.
     fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets;
 }
-
-
 
 /// The handles that all topic actors of one broker share.
 pub(crate) struct TopicDeps {

@@ -7,17 +7,17 @@
 use super::TopicIdentity;
 use super::actor::TopicActor;
 use super::claim::{self, Claim, Outcome, Settling};
+use super::deps::TopicDeps;
 use super::describe::TopicDescription;
 use super::entrance::Entrance;
 use super::mailbox::Mailbox;
 use super::message::{AccessMode, Message, OpenedProducer, OpenedStream, Reply, Subscribe};
-use super::deps::TopicDeps;
 use super::stream::{Signals, Wire};
 use super::vitals::Vitals;
 use crate::Few;
-use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_registry::{Tagged, TopicGate};
+use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
@@ -31,7 +31,7 @@ use futures::FutureExt;
 use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::oneshot;
 
 /// How much longer a topic stays that has guests, in milliseconds: a message every few seconds shall not load it
@@ -84,8 +84,8 @@ pub(super) struct Shared {
     /// How many guests it has ([`Stay`]), and how many of them are consumers.
     guests: AtomicUsize,
     guest_consumers: AtomicU64,
- /// The number of handles that keep the topic loaded.
- pins: AtomicUsize,
+    /// The number of handles that keep the topic loaded.
+    pins: AtomicUsize,
 }
 
 impl Shared {
@@ -190,7 +190,8 @@ impl TopicHandle {
             signals: Arc::default(),
             mailbox: Mailbox::new(MAILBOX_LEN_MAX),
             log: is_kept.then(|| deps.store.topic(identity.id, identity.epoch)),
-            guests: AtomicUsize::new(0), pins: AtomicUsize::new(0),
+            guests: AtomicUsize::new(0),
+            pins: AtomicUsize::new(0),
             guest_consumers: AtomicU64::new(0),
             topic: identity,
         });
@@ -357,11 +358,7 @@ impl TopicHandle {
     }
 
     /// Opens the stream of an attached consumer; one that it had before ends.
-    pub async fn open(
-        &self,
-        consumer: ConsumerId,
-        wire: Wire,
-    ) -> Result<OpenedStream, Fault> {
+    pub async fn open(&self, consumer: ConsumerId, wire: Wire) -> Result<OpenedStream, Fault> {
         self.call(|reply| Message::Open { consumer, wire, reply }).await
     }
 
@@ -442,11 +439,7 @@ impl TopicHandle {
     }
 
     /// Puts the cursor of a subscription; answers where it was, once a restart would know.
-    pub async fn seek(
-        &self,
-        subscription: SubscriptionName,
-        to: Offset,
-    ) -> Result<Offset, Fault> {
+    pub async fn seek(&self, subscription: SubscriptionName, to: Offset) -> Result<Offset, Fault> {
         let (before, old) = oneshot::channel();
         self.call(|reply| Message::Seek { subscription, to, before, reply }).await?;
         old.await.map_err(|_| self.failed())

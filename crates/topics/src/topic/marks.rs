@@ -47,10 +47,6 @@ pub fn task_keys(log: &TopicLog) -> BTreeMap<KeyHash, Keyed> {
 }
 
 /// What a log keeps, by its topic's settings and by its marks.
-pub fn retention(
-    settings: &TopicSettings,
-    log: &TopicLog,
-    is_subscribed: bool,
-) -> Retention {
+pub fn retention(settings: &TopicSettings, log: &TopicLog, is_subscribed: bool) -> Retention {
     settings.retention(is_subscribed).with_trees(is_subscribed && Mark::Trees.is_in(log))
 }

@@ -12,6 +12,7 @@
 mod actor;
 mod arrivals;
 mod claim;
+mod deps;
 mod describe;
 mod dispatch;
 mod entrance;
@@ -20,36 +21,33 @@ mod handle;
 mod mailbox;
 mod marks;
 mod message;
+mod ownership;
 mod producers;
 mod publish;
 mod reliable;
-mod deps;
-mod ownership;
 mod stream;
 mod tasks;
 mod vitals;
 
 pub(crate) use arrivals::Arrivals;
 pub use claim::{Claim, Outcome, Verdict, park, words};
+pub(crate) use deps::{Route, TopicDeps};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};
 pub use handle::{Attached, ClientHandle, Stay, TopicHandle};
 pub use marks::{Mark, retention, task_keys};
-pub use message::{
-    AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe,
-};
-pub(crate) use deps::{TopicDeps, Route};
-pub use stream::ConsumerStream;
+pub use message::{AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe};
+pub use stream::{ConsumerStream, FANOUT_LEN_MAX};
 pub use stream::{Ended, QueueReader, Terms, Wire};
 pub use tasks::{SeenTask, Wanted};
 pub use vitals::Vital;
 
-pub use reliable::check_target;
 use arc_swap::ArcSwap;
 use danube_catalog as catalog;
 use danube_catalog::settings::{Limit, TopicSettings};
 use danube_core::intent::Persistence;
 use danube_core::{Delivery, Epoch, Fault, SubscriptionName, TopicId, TopicName, WalSyncMode};
+pub use reliable::check_target;
 use std::sync::Arc;
 use tokio_util::task::TaskTracker;
 
@@ -58,7 +56,7 @@ use tokio_util::task::TaskTracker;
 pub struct TopicIdentity {
     pub name: TopicName,
     pub id: TopicId,
-    pub(crate) epoch: Epoch,
+    pub epoch: Epoch,
     pub delivery: Delivery,
     /// What holds for it now; it can change while messages pass.
     settings: ArcSwap<TopicSettings>,

@@ -12,7 +12,8 @@ use tokio::sync::futures::OwnedNotified;
 
 /// Tells one consumer's stream whether its topic is surely this broker's.
 pub(crate) struct Ownership {
-    lease: Arc<dyn BrokerLease>, catalog: CatalogClient,
+    lease: Arc<dyn BrokerLease>,
+    catalog: CatalogClient,
     topic: (TopicId, Epoch),
     renewed: Option<Pin<Box<OwnedNotified>>>,
 }
@@ -31,8 +32,7 @@ impl Ownership {
         let is_sure = view.topic_by_id(self.topic.0).is_some_and(|(_, topic)| {
             topic.epoch == self.topic.1 && (holds || topic.persistence() == Persistence::Wal)
         });
-        self.renewed =
-            (!is_sure).then(|| Box::pin(self.lease.next_renewal()));
+        self.renewed = (!is_sure).then(|| Box::pin(self.lease.next_renewal()));
         if self.renewed.as_mut().is_some_and(|renewed| renewed.as_mut().poll(cx).is_ready()) {
             cx.waker().wake_by_ref();
         }

@@ -9,9 +9,8 @@
 use super::entrance::Turned;
 use super::message::{BatchFault, Message, PublishBatch};
 use super::{TopicHandle, TopicIdentity};
-use danube_broker_telemetry::Clock;
-
 use bytes::{BufMut, Bytes};
+use danube_broker_telemetry::Clock;
 use danube_core::delivery::ProgressRecord;
 use danube_core::name::ProducerName;
 use danube_core::prefetch::{Footprint, Lines};
@@ -27,7 +26,7 @@ impl TopicHandle {
     /// the topic says.
     pub async fn publish(
         &self,
-        
+
         producer: ProducerId,
         producer_name: ProducerName,
         records: &[Bytes],
@@ -189,8 +188,8 @@ impl TopicHandle {
         appends: &mut Appends,
     ) -> Result<(), Box<PublishBatch>> {
         // The clone keeps the topic loaded until the write has completed.
- let pinned = self.clone();
- let shared = &pinned.0;
+        let pinned = self.clone();
+        let shared = &pinned.0;
         let (now, count) = (Clock::tick(batch.arrived), batch.batch.len() as u64);
         // Before the entrance lets it pass: who closes that waits for all that passed.
         let write = shared.topic.writes.token();
@@ -217,8 +216,8 @@ impl TopicHandle {
         let is_held = shared.deps.storage.holds(level, &shared.deps.store);
         let sync = shared.topic.wal_sync_mode();
         log.append_batch(batch, sync, appends, move |result| {
- let shared = &pinned.0;
- let is_unwritten = sync == WalSyncMode::Async && result.is_ok();
+            let shared = &pinned.0;
+            let is_unwritten = sync == WalSyncMode::Async && result.is_ok();
             if result.is_ok() {
                 let latency = shared.deps.clock.elapsed().saturating_sub(arrived);
                 shared.metrics.published(count, bytes, latency);
@@ -238,8 +237,8 @@ impl TopicHandle {
             // A turn before the write would find nothing, and no other would follow.
             let later = shared.log.as_ref().filter(|_| is_unwritten).cloned();
             let offer = move || {
- pinned.0.deps.arrivals.add(&pinned.0.signals, now);
- drop((write, pinned));
+                pinned.0.deps.arrivals.add(&pinned.0.signals, now);
+                drop((write, pinned));
             };
             match later {
                 Some(log) => log.once_written(offer),

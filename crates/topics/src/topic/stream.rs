@@ -9,8 +9,8 @@
 
 use super::Mark;
 use super::arrivals::Place;
-use crate::Few;
 use super::ownership::Ownership;
+use crate::Few;
 use danube_broker_access::peer::{Connection, Role};
 use danube_core::delivery::AttemptId;
 use danube_core::ownership::Drain;
@@ -76,7 +76,7 @@ pub struct Terms {
 }
 
 /// Deliveries of a `NonReliable` topic that may wait in one consumer's queue.
-pub(super) const FANOUT_LEN_MAX: usize = 16_384;
+pub const FANOUT_LEN_MAX: usize = 16_384;
 /// Bytes of a `NonReliable` topic that may wait in one consumer's queue.
 pub(super) const FANOUT_BYTES_MAX: usize = 8 << 20;
 

@@ -69,7 +69,7 @@ impl Vitals {
     }
 
     /// Whether the actor rests, with nothing unfinished and nobody who listens but so many guests.
-    pub(super) fn are_at_rest(&self, guests: u64) -> bool {
+    pub fn are_at_rest(&self, guests: u64) -> bool {
         self.at_rest.load(Acquire)
             && self.consumers.load(Relaxed) == guests
             && self.backlog.load(Relaxed) == 0

@@ -1,22 +1,19 @@
 //! The task that appends queued audit entries to this broker's audit topic, as a hash chain.
 
-use danube_broker_access::audit::AuditQueue;
 use super::Topics;
 use crate::scan;
+use danube_broker_access::audit::AuditQueue;
 use danube_catalog::audit_topic;
 use danube_catalog::change::CreateTopic;
 use danube_core::name::ProducerName;
 use danube_core::text::message;
-use danube_core::{Delivery, Fault, FaultKind, Intent, Offset, ProducerId, TopicName, WallMs};
+use danube_core::{Delivery, Fault, FaultKind, Intent, Offset, ProducerId, TopicName};
 use danube_keys::{AuditEntry, Chain};
 use danube_store::ReadLimit;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::{self, Record};
-use parking_lot::Mutex;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
-use tokio::sync::{mpsc, oneshot};
 
 /// As whom the broker writes.
 const PRODUCER: &str = "danube-audit";

@@ -4,24 +4,19 @@
 //!
 //! Law: only its owner writes to a topic. Where an answer is lost, the copies may be there all the same.
 
-
-use crate::topic::check_target;
-use danube_broker_registry::Tagged;
-use crate::topic::TopicHandle;
 use super::Topics;
+use crate::topic::TopicHandle;
+use crate::topic::check_target;
 use bytes::Bytes;
-use danube_catalog::is_audit_topic;
+use danube_broker_registry::Tagged;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
-use danube_core::{Fault, ProducerId, TopicId, TopicName};
+use danube_core::{Fault, ProducerId, TopicId};
 use danube_wire::peer::Copies;
 use danube_wire::record::Record;
 
-
-
-
 /// Checks a payload that is new to the topic against its schema and size limit.
-fn check( handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
+fn check(handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
     let (schema_id, schema_version) = (record.schema_id(), record.schema_version());
     let payload = &record.payload();
     handle.check_schema(Tagged { schema_id, schema_version, payload })?;
@@ -37,31 +32,34 @@ fn check( handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
 }
 
 impl Topics {
-/// Answers once the copies are as safe as their topic promises.
-pub async fn publish_copies(&self, copies: Copies) -> Result<(), Fault> {
-    let owner = self.deps.catalog.view().topic_by_id(TopicId(copies.topic)).map(|(_, it)| it.owner);
-    match (owner.filter(|owner| *owner != self.deps.catalog.node()), &self.remote) {
-        (Some(owner), Some(remote)) => remote.publish(owner, copies).await,
-        (Some(owner), None) => Err(Fault::retry(format!("the address of broker {owner} is unknown"))),
-        (None, _) => self.publish_local_copies(copies).await,
-    }
-}
-
-/// The same for a topic of this broker.
-pub async fn publish_local_copies(&self, copies: Copies) -> Result<(), Fault> {
-    let id = TopicId(copies.topic);
-    let deleted = || Fault::not_found(format!("topic number {id} was deleted"));
-    let handle = self.get_by_id(id).await?.ok_or_else(deleted)?;
-    check_target(&handle.identity().name)?;
-    for stored in &copies.records {
-        let record = Record::parse(Bytes::clone(stored));
-        let record = record.map_err(|error| Fault::invalid(error.to_string()))?;
-        if copies.is_edited {
-            check(&handle, &record)?;
+    /// Answers once the copies are as safe as their topic promises.
+    pub async fn publish_copies(&self, copies: Copies) -> Result<(), Fault> {
+        let owner =
+            self.deps.catalog.view().topic_by_id(TopicId(copies.topic)).map(|(_, it)| it.owner);
+        match (owner.filter(|owner| *owner != self.deps.catalog.node()), &self.remote) {
+            (Some(owner), Some(remote)) => remote.publish(owner, copies).await,
+            (Some(owner), None) => {
+                Err(Fault::retry(format!("the address of broker {owner} is unknown")))
+            }
+            (None, _) => self.publish_local_copies(copies).await,
         }
     }
-    let Some(name) = copies.producer else { return handle.append_copies(copies.records).await };
-    let (producer, name) = (ProducerId::derive(id, &name), ProducerName::parse(&name)?);
-    handle.publish(producer, name, &copies.records).await.map(drop)
-}
+
+    /// The same for a topic of this broker.
+    pub async fn publish_local_copies(&self, copies: Copies) -> Result<(), Fault> {
+        let id = TopicId(copies.topic);
+        let deleted = || Fault::not_found(format!("topic number {id} was deleted"));
+        let handle = self.get_by_id(id).await?.ok_or_else(deleted)?;
+        check_target(&handle.identity().name)?;
+        for stored in &copies.records {
+            let record = Record::parse(Bytes::clone(stored));
+            let record = record.map_err(|error| Fault::invalid(error.to_string()))?;
+            if copies.is_edited {
+                check(&handle, &record)?;
+            }
+        }
+        let Some(name) = copies.producer else { return handle.append_copies(copies.records).await };
+        let (producer, name) = (ProducerId::derive(id, &name), ProducerName::parse(&name)?);
+        handle.publish(producer, name, &copies.records).await.map(drop)
+    }
 }

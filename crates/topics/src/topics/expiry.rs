@@ -8,7 +8,6 @@
 //! Law: whether a topic goes is decided while nobody can publish to it, and the catalog removes nothing
 //! but what was looked at.
 
-
 use super::Topics;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
@@ -36,7 +35,7 @@ impl Topics {
     }
 
     /// Removes the topics whose time is up at `now`.
-    pub(crate) async fn expire(&self, now: Tick) {
+    pub async fn expire(&self, now: Tick) {
         self.follow_templates(now);
         loop {
             // Each may have dead letters that go with it.
@@ -102,11 +101,7 @@ impl Topics {
     ///
     /// # Errors
     /// Whatever the catalog refuses.
-    pub async fn remove_if_empty(
-        &self,
-        name: &TopicName,
-        by: String,
-    ) -> Result<bool, Fault> {
+    pub async fn remove_if_empty(&self, name: &TopicName, by: String) -> Result<bool, Fault> {
         let view = self.deps.catalog.view();
         let Some(topic) = view.topic(name).filter(|topic| topic.subscriptions.is_empty()) else {
             return Ok(false);
@@ -146,7 +141,6 @@ impl Topics {
         topic.subscriptions.is_empty() && bounds.next > bounds.start
     }
 }
-
 
 /// Topics that nobody uses, and nobody can use until this is dropped.
 struct Held<'a> {

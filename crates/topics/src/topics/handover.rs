@@ -24,18 +24,20 @@ impl Topics {
         Suspended { topics: self, id }
     }
 
-/// Has the log refuse writes to topics that failed over, also those that wait for the shared store; and ends those of which
-/// that is not known.
-pub fn fence(self: &Arc<Self>) {
-    let view = self.deps.catalog.view();
-    let failed_over = view.broker(self.deps.catalog.node()).into_iter().flat_map(|me| me.tails.keys());
-    for (_, topic) in failed_over.filter_map(|id| view.topic_by_id(*id)) {
-        self.deps.store.topic(topic.id, topic.epoch);
+    /// Has the log refuse writes to topics that failed over, also those that wait for the shared store; and ends those of which
+    /// that is not known.
+    pub fn fence(self: &Arc<Self>) {
+        let view = self.deps.catalog.view();
+        let failed_over =
+            view.broker(self.deps.catalog.node()).into_iter().flat_map(|me| me.tails.keys());
+        for (_, topic) in failed_over.filter_map(|id| view.topic_by_id(*id)) {
+            self.deps.store.topic(topic.id, topic.epoch);
+        }
+        let doubted =
+            view.topics().filter(|(_, topic)| self.availability.may_have_lost(topic).is_some());
+        for id in doubted.map(|(_, topic)| topic.id).filter(|id| self.if_loaded(*id).is_some()) {
+            let topics = Arc::clone(self);
+            tokio::spawn(async move { topics.drain(id, Drain::Unload).await });
+        }
     }
-    let doubted = view.topics().filter(|(_, topic)| self.availability.may_have_lost(topic).is_some());
-    for id in doubted.map(|(_, topic)| topic.id).filter(|id| self.if_loaded(*id).is_some()) {
-        let topics = Arc::clone(self);
-        tokio::spawn(async move { topics.drain(id, Drain::Unload).await });
-    }
-}
 }

@@ -5,7 +5,6 @@
 //!
 //! Law: no client notices, and what a restart would load stays.
 
-
 use super::Topics;
 use crate::topic::TopicHandle;
 use danube_core::Tick;
@@ -36,7 +35,7 @@ impl Topics {
     }
 
     /// Begins to unload the topics that are idle at `now`; answers how many.
-    pub(crate) fn unload_idle(&self, now: Tick) -> usize {
+    pub fn unload_idle(&self, now: Tick) -> usize {
         self.table.unload_idle(|topic: &TopicHandle| topic.is_idle(now))
     }
 }

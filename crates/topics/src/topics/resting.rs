@@ -7,8 +7,8 @@
 //! whoever counts the consumers of a topic counts it.
 
 use super::Topics;
-use danube_broker_node::CALL_TIMEOUT;
 use crate::topic::TopicDescription;
+use danube_broker_node::CALL_TIMEOUT;
 use danube_core::{Fault, TopicId, TopicName};
 use parking_lot::Mutex;
 use std::collections::HashMap;

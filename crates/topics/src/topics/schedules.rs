@@ -9,12 +9,12 @@
 //! Law: a firing and the note of its nominal time are one record of the topic's log. Whoever has the message has the note, after
 //! a crash or a failover too, so no time fires twice.
 
-use danube_broker_telemetry::Clock;
+use super::Topics;
+use crate::topic::{Mark, TopicHandle, task_keys};
+use bytes::Bytes;
 use danube_broker_access::SecurityOptions;
 use danube_broker_registry::Tagged;
-use crate::topic::{Mark, TopicHandle, task_keys};
-use super::Topics;
-use bytes::Bytes;
+use danube_broker_telemetry::Clock;
 use danube_catalog::settings::Limit;
 use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule, Topic};
 use danube_core::delivery::ProgressRecord;
@@ -85,7 +85,6 @@ pub fn suspension(
     topic: &TopicName,
     name: &str,
 ) -> Option<String> {
-    
     security
         .tokens
         .as_ref()
@@ -157,12 +156,16 @@ async fn fire(
         let creator = creator.filter(|_| topics.access.security().tokens.is_some());
         let quota = || {
             creator.is_none_or(|creator| {
-                topics.access.quotas().publish(&creator.principal, topics.deps.clock.now(), 1).is_ok()
+                topics
+                    .access
+                    .quotas()
+                    .publish(&creator.principal, topics.deps.clock.now(), 1)
+                    .is_ok()
             })
         };
         if handle.admit_scheduled(quota) {
             notes.push(note(key, Some(nominal)));
-            records.extend(admitted( &handle, &message(name, schedule, nominal)));
+            records.extend(admitted(&handle, &message(name, schedule, nominal)));
         } else {
             let again = WallMs(now.0 + THROTTLED_MS);
             next = Some(next.map_or(again, |next| next.min(again)));
@@ -205,7 +208,7 @@ fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
 }
 
 /// The record of a firing, if its topic takes it. Trying again would not change that.
-fn admitted( handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
+fn admitted(handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
     let tagged = Tagged { schema_id: None, schema_version: None, payload: &message.payload };
     let attributes = message.attributes.iter().map(|(name, value)| (&**name, &**value));
     let checked =

@@ -20,7 +20,8 @@ impl Connector {
     /// # Errors
     /// See [`PeerConnectError`].
     pub async fn connect_to_peer(&self, url: &str) -> Result<Channel, PeerConnectError> {
-        let endpoint = self.endpoint(url).map_err(|error| PeerConnectError { error, is_refused: false })?;
+        let endpoint =
+            self.endpoint(url).map_err(|error| PeerConnectError { error, is_refused: false })?;
         let channel = endpoint.connect().await.map_err(|error| PeerConnectError {
             error: Cause::of(&error).into_error(url),
             is_refused: is_connection_refused(&error),

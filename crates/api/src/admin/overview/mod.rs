@@ -11,9 +11,9 @@ pub(super) mod list;
 pub(super) mod merge;
 mod oldest;
 
-use danube_broker_telemetry::Clock;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::topic::Vital;
 use danube_catalog as catalog;
 use danube_core::name::PARTITION_INFIX;
@@ -120,8 +120,8 @@ impl<'a> Part<'a> {
         let is_there =
             |name: &TopicName| view.topic(name).is_some() || view.partition_count(name).is_some();
         let source = base.source_of_dead_letters().filter(is_there);
-        let log = (topic.delivery == Delivery::Reliable)
-            .then(|| deps.store.topic(topic.id, topic.epoch));
+        let log =
+            (topic.delivery == Delivery::Reliable).then(|| deps.store.topic(topic.id, topic.epoch));
         let nothing = Bounds { start: Offset(0), next: Offset(0) };
         let bounds = log.as_ref().map_or(nothing, TopicLog::bounds);
         let loaded = deps.topics.if_loaded(topic.id);

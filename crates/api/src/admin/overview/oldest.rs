@@ -6,7 +6,7 @@
 //! Law: one look reads at most so many messages, and remembers at most so many.
 
 use super::Part;
-use crate::admin::deps::{Ages, AdminDeps};
+use crate::admin::deps::{AdminDeps, Ages};
 use danube_broker_topics::scan;
 use danube_core::{Offset, SubscriptionId, TopicId};
 use danube_store::ReadLimit;

@@ -2,8 +2,8 @@
 
 use super::{Call, Responses, Session, send, spawn};
 use crate::stream::deps::SessionDeps;
-use danube_broker_access::guard::Pass;
 use crate::stream::refusal::Refused;
+use danube_broker_access::guard::Pass;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::stream as proto;

@@ -2,10 +2,10 @@
 
 use super::{Call, Responses, Session, send, spawn};
 use crate::stream::deps::SessionDeps;
-use danube_broker_access::guard::Pass;
 use crate::stream::outbox::refusal;
 use crate::stream::refusal::Refused;
 use crate::stream::session::MEMBERS_MAX;
+use danube_broker_access::guard::Pass;
 use danube_catalog::access::Permission;
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::{BrokerFrame, ClientFrame, ClientFrames};
@@ -130,7 +130,8 @@ impl Router {
         topic: &str,
         unreachable: &mut HashMap<Arc<str>, Refused>,
     ) -> Result<Owner, Refused> {
-        let url = self.call.client.remote_owner(&self.call.deps.gateway, topic, Permission::Produce);
+        let url =
+            self.call.client.remote_owner(&self.call.deps.gateway, topic, Permission::Produce);
         let owner: Owner = url.map(Arc::from);
         if let Some(url) = owner.as_ref().filter(|_| !self.sessions.contains_key(&owner)) {
             if let Some(refused) = unreachable.get(url) {

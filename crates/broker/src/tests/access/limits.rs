@@ -34,7 +34,7 @@ impl House {
     fn rate(&self) -> u32 {
         let (parts, name) = (self.broker.parts(), TopicName::parse(QUEUE).expect("a name"));
         let view = parts.catalog.view();
-        let settings = parts.settings(&view, &name, view.topic(&name).expect("it exists"));
+        let settings = parts.catalog.settings(&view, &name, view.topic(&name).expect("it exists"));
         settings.limit(Limit::MaxPublishRate).value
     }
 

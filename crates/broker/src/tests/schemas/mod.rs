@@ -4,12 +4,10 @@ mod gate;
 mod registry;
 mod statuses;
 
-use danube_broker_telemetry::Clock;
-use crate::parts::Parts;
-use danube_broker_node::Addresses;
 use crate::options::BrokerOptions;
+use crate::parts::Parts;
 use danube_broker_api::rpc::Rpc;
-use danube_broker_registry::Registry;
+use danube_broker_api::schemas::Registry;
 use danube_catalog::change::{Change, CreateTopic};
 use danube_core::{Delivery, Incarnation, TopicName};
 use danube_meta::{Meta, MetaOptions};
@@ -37,8 +35,7 @@ impl House {
         let store = Store::open(options, &mut |_| {}).expect("opens");
         let options = BrokerOptions::default();
         let parts = super::start_parts(&options, meta, store, Incarnation(1));
-        let (registry, rpc) =
-            (parts.registry(), parts.rpc());
+        let (registry, rpc) = (parts.registry(), parts.rpc());
         House { registry, rpc, parts, _dir: dir }
     }
 

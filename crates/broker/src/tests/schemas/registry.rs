@@ -79,7 +79,7 @@ async fn u18_levels_are_a_named_option() {
         json_level: Some(level.into()),
         ..Default::default()
     };
-    let check = |request| super::super::control::check(&house.parts, request);
+    let check = |request| danube_broker_registry::control::check(&house.parts.schemas, request);
     assert!(check(ask("lenient", more)).await.expect("asks").compatible, "row 3, lenient");
     let strict = check(ask("strict", more)).await.expect("asks");
     let found = &strict.breaks[0];
@@ -98,7 +98,8 @@ async fn u18_levels_are_a_named_option() {
         ..Default::default()
     };
     let caller = danube_broker_access::guard::Caller::default();
-    let set = super::super::control::set_with_levels(&house.parts, caller, set).await;
+    let set =
+        danube_broker_registry::control::set_with_levels(&house.parts.schemas, caller, set).await;
     assert_eq!(set.expect("is set").json_level, "strict");
     attempt(&house, "s", "json_schema", more).await.expect_err("row 3, strict");
 }

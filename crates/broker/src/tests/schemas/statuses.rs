@@ -118,7 +118,9 @@ async fn the_lists_show_what_is_there_and_the_history_what_was() {
     let latest = proto::GetLatestSchemaRequest { subject: "a".into() };
     assert_eq!(code(house.registry.get_latest_schema(Request::new(latest)).await), Code::NotFound);
     let request = control::ListSchemaHistoryRequest { subject: Some("a".into()), topic: None };
-    let history = super::super::control::history(&house.parts, request).await.expect("is kept");
+    let history = danube_broker_registry::control::history(&house.parts.schemas, request)
+        .await
+        .expect("is kept");
     let told: Vec<String> =
         history.entries.iter().map(|line| format!("{} by {}", line.event, line.by)).collect();
     assert_eq!(

@@ -32,7 +32,9 @@ impl ClientCall {
         topic: &str,
         permission: Permission,
     ) -> Option<String> {
-        if !gateway.catalog.in_cluster() { return None; }
+        if !gateway.catalog.in_cluster() {
+            return None;
+        }
         let (topic, view) = (TopicName::parse(topic).ok()?, gateway.catalog.view());
         let Place::There(_, url) = Place::of(gateway, &view, &topic, PATH) else { return None };
         let call = (&self.metadata, &self.extensions);

@@ -5,7 +5,7 @@ use crate::harness::{Node, command, danube};
 use crate::wire::within;
 use danube_keys::{BrokerTrust, TokenKey};
 use danube_wire::connect::{Channel, Connector, Credentials, Token};
-use danube_wire::peer::{ASK, AWAY, INSPECT, LOAD, Letter, PUBLISH, TAKE, TUNNEL};
+use danube_wire::peer::JsonBody;
 use danube_wire::proto::danube::consumer_service_client::ConsumerServiceClient;
 use danube_wire::proto::danube::{ConsumerRequest, ReceiveRequest};
 use danube_wire::unary::Client;
@@ -15,6 +15,14 @@ use std::fs::{read, write};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use tonic::{Code, Request, Status};
+
+const ASK: &str = "/danube.peer.v1.Peer/Ask";
+const AWAY: &str = "/danube.peer.v1.Peer/Away";
+const INSPECT: &str = "/danube.peer.v1.Peer/Inspect";
+const LOAD: &str = "/danube.peer.v1.Peer/Load";
+const PUBLISH: &str = "/danube.peer.v1.Peer/Publish";
+const TAKE: &str = "/danube.peer.v1.Peer/Take";
+const TUNNEL: &str = "/danube.peer.v1.Peer/Tunnel";
 
 const SECRET: &str = "what-the-brokers-of-this-test-sign-with";
 const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
@@ -67,7 +75,10 @@ async fn connect(url: &str, credentials: Credentials, says: Option<&str>) -> Cha
 }
 
 async fn call(channel: Channel, path: &'static str) -> Result<(), Status> {
-    Client::new(channel).call::<_, Letter>(path, Request::new(Letter::default())).await.map(drop)
+    Client::new(channel)
+        .call::<_, JsonBody>(path, Request::new(JsonBody::default()))
+        .await
+        .map(drop)
 }
 
 /// Subscribes with all that brokers of this and of the official product say to each other.

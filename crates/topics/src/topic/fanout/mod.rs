@@ -17,9 +17,9 @@ use super::message::{BatchFault, OpenedProducer, OpenedStream, PublishBatch, Rep
 use super::stream::{Ended, Signals, Wire};
 use super::tasks::{Seen, TaskCall};
 use super::vitals::Sums;
-use danube_broker_telemetry::metrics::TopicMetrics;
 use crate::topic::TopicDeps;
 use bytes::Bytes;
+use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::Tombstones;
 use danube_catalog::settings::Limit;

@@ -10,9 +10,9 @@ use super::super::describe::SubscriptionDescription;
 use super::super::dispatch::Refusal;
 use super::super::stream::{ConsumerQueue, Ended, QueueReader, Signals, StreamKey, queued_len};
 use super::replies::is_ephemeral;
+use crate::topic::TopicDeps;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::SubscriptionMetrics;
-use crate::topic::TopicDeps;
 use danube_core::delivery::{Members, Pick};
 use danube_core::rate::RateLimit;
 use danube_core::{

@@ -9,11 +9,10 @@
 //! letters the copy is made first, so there may be two, with the same `x-original-*`.
 
 use super::{Completion, Completions};
-use danube_broker_telemetry::Clock;
-use danube_catalog::is_audit_topic;
 use crate::topic::TopicDeps;
 use crate::topic::{TopicHandle, TopicIdentity};
 use danube_catalog::change::{Change, CreateTopic};
+use danube_catalog::is_audit_topic;
 use danube_core::delivery::{ProgressRecord, Step};
 use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicName,
@@ -80,7 +79,8 @@ impl Letter {
     /// The copy, if another broker serves the topic that takes it.
     fn for_another_broker(&self, deps: &TopicDeps, topic: &TopicIdentity) -> Option<Copies> {
         let view = deps.catalog.view();
-        let target = view.topic(self.target.as_ref()?).filter(|it| it.owner != deps.catalog.node())?;
+        let target =
+            view.topic(self.target.as_ref()?).filter(|it| it.owner != deps.catalog.node())?;
         let producer = ProducerId::derive(target.id, PRODUCER);
         let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
         Some(Copies { topic: target.id.0, records: vec![copy], ..Copies::default() })

@@ -8,9 +8,10 @@ mod progress;
 mod roster;
 mod subscription;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod watch;
 
-pub use dead_letter::check_target;
 use super::claim::{Claim, Settling, Waiting};
 use super::describe::SubscriptionDescription;
 use super::dispatch::{Dispatch, Range, Refusal};
@@ -20,9 +21,9 @@ use super::stream::{Ended, Signals, Wire};
 use super::tasks::TaskCall;
 use super::vitals::Sums;
 use super::{Mark, TopicIdentity};
+use crate::topic::TopicDeps;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::TopicMetrics;
-use crate::topic::TopicDeps;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
 use danube_core::delivery::{Event, ProgressRecord, Step};
@@ -32,6 +33,7 @@ use danube_core::{
 };
 use danube_store::{ReadBatch, ReadError, TopicLog};
 use dead_letter::Letter;
+pub use dead_letter::check_target;
 use parking_lot::Mutex;
 use progress::ProgressJournal;
 use roster::Roster;

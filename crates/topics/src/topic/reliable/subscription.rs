@@ -16,9 +16,9 @@ use super::dead_letter::Letter;
 use super::watch::Watch;
 use super::{Completion, Completions};
 use crate::Few;
+use crate::topic::{Mark, TopicDeps};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::SubscriptionMetrics;
-use crate::topic::{TopicDeps, Mark};
 use danube_broker_telemetry::traces::Deliveries;
 use danube_catalog::Tombstones;
 use danube_core::delivery::{

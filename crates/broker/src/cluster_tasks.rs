@@ -1,0 +1,47 @@
+//! Starts the background tasks of a cluster member.
+
+use crate::options::BrokerOptions;
+use crate::parts::Parts;
+use danube_broker_cluster::{Failovers, SuffixRecovery, drain, retired, watch};
+use futures::FutureExt;
+use std::sync::Arc;
+
+/// Starts the background tasks of a cluster member. They end when the broker begins to stop.
+pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
+    let Parts { catalog, store, topics, transfers, availability, stopping, .. } = parts;
+    let Some(lease) = &parts.lease else { return };
+    let failovers = Failovers {
+        catalog: catalog.clone(),
+        store: Arc::clone(store),
+        storage: Arc::clone(&parts.storage),
+        transfers: Arc::clone(transfers),
+        incarnation: parts.incarnation,
+        scratch_dir: options.data_dir.join("failover"),
+        journal_file_bytes: options.storage.journal_file_bytes,
+        stopping: stopping.clone(),
+    };
+    let recovery = SuffixRecovery {
+        catalog: catalog.clone(),
+        store: Arc::clone(store),
+        topics: Arc::clone(topics),
+        transfers: Arc::clone(transfers),
+    };
+    for task in [
+        watch::run(catalog.clone(), Arc::clone(availability)).boxed(),
+        Arc::clone(lease).run().boxed(),
+        Arc::new(failovers).run().boxed(),
+        Arc::new(recovery).run().boxed(),
+        Arc::clone(&parts.load).run().boxed(),
+        retired::run(catalog.clone()).boxed(),
+        drain::when_failing(catalog.clone(), Arc::clone(store)).boxed(),
+        drain::when_stalled(
+            catalog.clone(),
+            Arc::clone(store),
+            Arc::clone(availability),
+            Arc::clone(topics),
+        )
+        .boxed(),
+    ] {
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(task));
+    }
+}

@@ -1,0 +1,72 @@
+//! Tests of a subscription's driver on its own.
+
+use super::*;
+use crate::topics::tests::standalone;
+use danube_broker_telemetry::metrics::Figures;
+use danube_core::ownership::Drain;
+use danube_core::{ConsumerName, Delivery, Intent, ProducerId, SubscriptionType, TopicName};
+use danube_wire::proto::danube::StreamMessage;
+
+const SUBSCRIPTION: &str = "workers";
+
+#[tokio::test]
+async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let topics = standalone(dir.path()).await;
+    let (deps, topic) = (&topics.deps, TopicName::parse("/default/jobs").expect("well formed"));
+    let subscription = SubscriptionName::parse(SUBSCRIPTION).expect("well formed");
+    let handle =
+        topics.create(&topic, Delivery::Reliable, Some(Intent::EventStream)).await.expect("made");
+    let request = Subscribe {
+        subscription: subscription.clone(),
+        kind: SubscriptionType::Shared,
+        consumer: ConsumerName::parse("c").expect("well formed"),
+        key_filters: Vec::new(),
+        by_number: true,
+        pattern: None,
+    };
+    topics.attach(&topic, request, None).await.expect("attached");
+    let record = danube_wire::record::encode(ProducerId(1), &StreamMessage::default());
+    handle.append_copies(vec![record]).await.expect("stored");
+    let scrape = || deps.metrics.render(Figures::default(), deps.clock.elapsed(), Clock::wall());
+    let identity = handle.identity();
+    topics.drain(identity.id, Drain::Unload).await;
+
+    // The same subscription with a driver of our own, which never hears what it has read.
+    let view = deps.catalog.view();
+    let record = view.topic(&topic).and_then(|t| t.subscriptions.get(&subscription));
+    let record = record.expect("attached");
+    let log = deps.store.topic(identity.id, identity.epoch);
+    let mut known = ReliableSubscription::load(deps, identity, &log, &subscription, record);
+    let signals = Arc::<Signals>::default();
+    let completions = Completions::new(&signals);
+    let (mut steps, mut letters) = (Vec::new(), Vec::new());
+    let mut at = |ms: u64, act: &mut dyn FnMut(&mut ReliableSubscription, &mut Turn<'_>)| {
+        let turn = &mut Turn {
+            now: Tick(ms),
+            topic: identity,
+            log: &log,
+            signals: &signals,
+            completions: &completions,
+            steps: &mut steps,
+            waiting: &mut crate::Few::new(),
+            letters: &mut letters,
+        };
+        act(&mut known, turn);
+        known.watch(turn);
+        known.next_deadline()
+    };
+    let consumer = ConsumerId::derive(identity.id, SUBSCRIPTION, "c");
+    let opened = at(0, &mut |known, turn| drop(known.open(turn, consumer, Wire::Compatible(None))));
+    assert_eq!(opened, Some(Tick(10_001)), "it looks again when an answer would be late");
+    at(10_000, &mut |_, _| {});
+    assert!(!scrape().contains(STALLED));
+    assert_eq!(at(10_001, &mut |_, _| {}), Some(Tick(70_001)), "and a minute after that");
+    assert!(scrape().contains(STALLED));
+    at(10_002, &mut |_, _| {});
+    assert!(scrape().contains(STALLED), "not at every turn");
+    topics.stop_all().await;
+}
+
+const STALLED: &str =
+    r#"danube_subscription_stall_total{topic="/default/jobs",subscription="workers"} 1"#;

@@ -1,0 +1,86 @@
+//! Tests of loading and unloading topics.
+
+use super::*;
+use danube_broker_access::SecurityOptions;
+use danube_broker_access::audit::Audit;
+use danube_broker_telemetry::metrics::MetricsOptions;
+use danube_catalog::settings::BrokerDefaults;
+use danube_meta::{Meta, MetaOptions};
+use danube_store::StoreOptions;
+use std::path::Path;
+
+/// Builds the topics of a standalone broker, with a real catalog and log in `dir`.
+pub(crate) async fn standalone(dir: &Path) -> Arc<Topics> {
+    let meta = Meta::open(MetaOptions::new(dir.join("raft"))).await.expect("opens");
+    let (clock, incarnation) = (Clock::start(), Incarnation(1));
+    let store = Store::open(StoreOptions::new(dir.join("wal"), incarnation), &mut |_| {});
+    let defaults = BrokerDefaults {
+        limits: std::iter::empty::<(danube_catalog::settings::Limit, u32)>().collect(),
+        max_unacked_messages: 64,
+        max_unacked_messages_native: 2_048,
+        message_len_max: danube_wire::limit::MESSAGE_LEN_MAX,
+    };
+    let catalog = CatalogClient::new(meta, false, defaults);
+    let security = SecurityOptions::default();
+    let access =
+        Arc::new(AccessControl::new(catalog.clone(), clock, security, Audit::new().0, None));
+    let storage = Arc::<RemoteStorage>::default();
+    Topics::new(TopicsConfig {
+        schemas: Arc::new(Schemas::new(catalog.clone(), Arc::clone(&access), clock)),
+        catalog,
+        store: Arc::new(store.expect("opens")),
+        availability: Arc::new(Availability::new(Arc::clone(&storage))),
+        storage,
+        access,
+        metrics: Arc::new(Metrics::new(&MetricsOptions::default())),
+        traces: Traces::default(),
+        clock,
+        incarnation,
+        broker_url: "http://broker:6650".to_owned(),
+        publish_memory: Arc::new(Semaphore::new(1 << 20)),
+        lease: None,
+        remote: None,
+        stopping: CancellationToken::new(),
+        auto_create_topics: true,
+        default_intent: None,
+    })
+}
+
+#[tokio::test]
+async fn only_a_pinning_handle_keeps_a_topic_loaded() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (topics, name) =
+        (standalone(dir.path()).await, TopicName::parse("/default/t").expect("a name"));
+    let handle = topics.get_or_create(&name, Delivery::Reliable).await.expect("made");
+    let (unpinned, later) = (handle.unpinned(), danube_core::Tick(3_600_000));
+    assert!(!unpinned.is_idle(later));
+    drop(handle);
+    assert!(unpinned.is_idle(later), "neither the table's handle nor this one pins");
+    let clone = unpinned.clone();
+    assert!(!unpinned.is_idle(later), "a clone pins");
+    drop(clone);
+    assert_eq!(topics.unload_idle(later), 1);
+}
+
+#[tokio::test]
+async fn the_task_of_a_topic_has_its_actor_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (topics, name) =
+        (standalone(dir.path()).await, TopicName::parse("/default/t").expect("a name"));
+    let served = topics.get_or_create(&name, Delivery::Reliable).await.expect("made");
+    let (_, life) = topics.make(served.identity().id).expect("loads");
+    assert!(size_of_val(&life) < 1_000, "{} bytes for each topic", size_of_val(&life));
+}
+
+#[test]
+fn an_id_is_told_to_close_once_and_the_list_is_bounded() {
+    let mut closing = Closing::default();
+    closing.insert(7);
+    assert!(closing.remove(7));
+    assert!(!closing.remove(7));
+    for id in 0..(CLOSING_LEN_MAX as u64 + 10) {
+        closing.insert(id);
+    }
+    assert!(closing.order.len() <= CLOSING_LEN_MAX && closing.ids.len() <= CLOSING_LEN_MAX);
+    assert!(closing.remove(CLOSING_LEN_MAX as u64));
+}
