@@ -1,11 +1,11 @@
-//! Apply a manifest: plan it, and carry the plan out unless it is a dry run.
+//! Plans a manifest and, unless it is a dry run, applies the plan.
 //!
-//! The plan is a value of the pure core; here are its surroundings: who is connected, what schemas
-//! say, where subscriptions start, and the proposals to the catalog. A step that meets an object
-//! which somebody else has changed meanwhile is planned once more; it counts as done when the other
-//! one did the same, else it is a conflict and no further step is taken.
+//! This module gathers the planner's inputs (connected clients, schemas, start offsets) and
+//! proposes the steps to the catalog. If an object was changed concurrently, the manifest is
+//! planned again: the step counts as done if the object now matches, and otherwise it is a conflict
+//! that stops the apply.
 //!
-//! Law: one apply at a time, and nothing is proposed of a plan that cannot be done whole.
+//! Invariant: a broker runs one apply at a time, and proposes no step of a refused plan.
 
 use super::manifests::field;
 use super::{storage, write_buffer};
@@ -30,7 +30,7 @@ pub(super) async fn call(
     request: control::ApplyManifestRequest,
 ) -> Result<control::ApplyManifestResponse, Fault> {
     let options = options(deps, &request, &caller)?;
-    // Reading a large manifest takes a while, which a thread that serves clients must not spend.
+    // Parsing a large manifest is slow, so keep it off the async runtime's threads.
     let is_dry_run = request.dry_run;
     let parsed = tokio::task::spawn_blocking(move || parse(&request)).await;
     let parsed =
@@ -77,7 +77,7 @@ fn changes(plan: &Plan) -> impl Iterator<Item = &Change> {
     plan.items.iter().filter_map(|item| item.step.as_ref()).flat_map(|step| &step.changes)
 }
 
-/// Sees to it that a store or a write buffer that the plan brings can be trusted, before anything is changed.
+/// Verifies any object store or write buffer that the plan configures, before anything is changed.
 async fn try_stores(deps: &AdminDeps, plan: &Plan) -> Result<(), Fault> {
     for change in changes(plan) {
         match change {
@@ -96,18 +96,17 @@ async fn try_stores(deps: &AdminDeps, plan: &Plan) -> Result<(), Fault> {
     Ok(())
 }
 
-/// What became of an item.
+/// The result of applying one plan item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum End {
-    /// There was nothing to do, or nothing was done.
+    /// No step was needed, or the plan was not executed.
     Nothing,
-    /// It is done.
     Done,
-    /// Somebody else changed the object meanwhile.
+    /// The object was changed concurrently.
     Conflict,
-    /// It was refused.
+    /// The step failed with this error message.
     Failed(String),
-    /// An earlier step was not done.
+    /// The step was not attempted because an earlier one failed.
     Skipped,
 }
 
@@ -159,7 +158,7 @@ fn line(item: Item, done: End) -> control::PlanItem {
         End::Failed(why) => ("failed", why),
         End::Skipped => ("skipped", "an earlier step was not done".to_owned()),
     };
-    // What is only written down, such as whose it is, is no work that a person would notice.
+    // Do not report bookkeeping-only steps, such as recording the owner, as work done.
     let result = if item.action == Action::Unchanged && result == "done" { "" } else { result };
     control::PlanItem {
         action: item.action.as_str().to_owned(),
@@ -175,7 +174,7 @@ fn line(item: Item, done: End) -> control::PlanItem {
     }
 }
 
-/// Plans against the catalog as it is now.
+/// Plans the manifest against the current catalog.
 async fn plan(
     deps: &Arc<AdminDeps>,
     manifest: &Manifest,
@@ -187,7 +186,7 @@ async fn plan(
     deps.schemas.plan(view, manifest, options, busy).await
 }
 
-/// Which of these have data or clients, and which.
+/// Returns the objects that have messages or clients, each with a description of that usage.
 async fn busy(
     deps: &Arc<AdminDeps>,
     view: &Catalog,
@@ -235,7 +234,7 @@ async fn busy(
     Ok(busy)
 }
 
-/// What there is of these, in words; `None` for nothing.
+/// Formats the non-zero counts as a phrase, or returns `None` if all are zero.
 fn tell<const N: usize>(found: [(u64, &str); N]) -> Option<String> {
     let there = found.into_iter().filter(|(count, _)| *count > 0);
     let told =
@@ -244,7 +243,7 @@ fn tell<const N: usize>(found: [(u64, &str); N]) -> Option<String> {
     (!told.is_empty()).then(|| format!("it has {}", told.join(" and ")))
 }
 
-/// Proposes the steps in order, some at a time; by item, what became of it.
+/// Proposes the plan's steps in order, in batches, and returns one result per plan item.
 async fn carry_out(
     deps: &Arc<AdminDeps>,
     caller: &Caller,
@@ -289,7 +288,7 @@ async fn propose(
     let mut steps = Vec::with_capacity(batch.len());
     for (_, step, start) in batch {
         let mut step = (*step).clone();
-        // A topic that is made anew has nothing yet, whatever its predecessor has.
+        // A replaced topic starts empty, so the old topic's offsets do not apply.
         let is_of_replaced =
             matches!(&step.object, ObjectKey::Subscription(topic, _) if replaced.contains(topic));
         if !is_of_replaced && let Err(fault) = fill_starts(deps, &mut step, *start).await {
@@ -312,8 +311,8 @@ async fn propose(
     }
 }
 
-/// A new subscription of a topic that is there already starts at an offset that only the log knows, and so
-/// does the one after the last.
+/// Fills in the offsets that only the log knows: the start offsets of a new subscription on an
+/// existing topic, and the topic's end offsets when a subscription is deleted.
 async fn fill_starts(
     deps: &Arc<AdminDeps>,
     step: &mut ApplyStep,
@@ -335,8 +334,9 @@ async fn fill_starts(
     Ok(())
 }
 
-/// Whether the object is by now as the manifest declares it, because somebody else did the same.
-/// `unchanged` has the objects that the last new plan found so, which saves a plan for each of them.
+/// Checks whether a concurrent change has already brought the step's object to the declared state.
+/// `unchanged` caches the matching objects from the last re-plan, to avoid planning once per
+/// object.
 async fn is_done_meanwhile(
     deps: &Arc<AdminDeps>,
     manifest: &Manifest,

@@ -1,6 +1,4 @@
-//! How evenly the load is spread, having it spread evenly, and the settings of the load manager.
-//!
-//! What this leaves to others: which topics to move (the catalog), and moving them.
+//! Admin RPCs that report load balance, trigger a rebalance and configure the load manager.
 
 use super::cluster::clustered;
 use crate::admin::deps::AdminDeps;
@@ -11,7 +9,7 @@ use danube_catalog::change::ConfigureLoadManager;
 use danube_core::Fault;
 use danube_wire::proto::danube_admin as proto;
 
-/// Topics that one call moves at most.
+/// Maximum number of topics that one rebalance request moves.
 const MOVES_MAX: usize = 10_000;
 
 pub(super) async fn show(
@@ -68,7 +66,8 @@ pub(super) async fn trigger(
     })
 }
 
-/// What is not given stays as it is. The message is all that holds then, as JSON.
+/// Updates the load manager settings present in the request and keeps the others. The response
+/// message holds the effective settings as JSON.
 pub(super) async fn configure(
     deps: &AdminDeps,
     caller: Caller,

@@ -1,6 +1,8 @@
-//! Make a topic that begins with what another one has. No message is copied: both share the files that have them.
+//! Creates a branch: a new topic that starts with the messages of a source topic. The two topics
+//! share log files, so no message is copied.
 //!
-//! Law: when this answers, the branch has all that it shares, as safe as the topic promises.
+//! Invariant: when the RPC returns, the branch holds all shared messages at the topic's configured
+//! durability.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -11,7 +13,7 @@ use danube_store::TopicLog;
 use danube_wire::proto::danube_admin as proto;
 use std::sync::Arc;
 
-/// Up to where, the last message included.
+/// The last message of the source topic that a branch includes.
 #[derive(Clone, Copy)]
 enum Until {
     Now,
@@ -29,7 +31,7 @@ pub(super) async fn call(
     let until = match (request.at_offset, request.at_timestamp_ns) {
         (None, None) => Until::Now,
         (Some(offset), None) => Until::Offset(offset),
-        // The log knows milliseconds; what came later in the same one is wanted.
+        // The log has millisecond resolution, so the whole millisecond is included.
         (None, Some(ns)) => Until::Time(WallMs(ns / 1_000_000)),
         (Some(_), Some(_)) => {
             return Err(Fault::invalid(format!(
@@ -56,7 +58,7 @@ pub(super) async fn call(
     deps.access.commit_and_wait_as(change, &caller).await?;
     let mut shared = (0, 0);
     for partition in deps.catalog.partitions(&target)? {
-        // It is loaded once its log has what it shares.
+        // Loading completes only after the branch's log has the shared messages.
         deps.topics.get(&partition).await?;
         if let Some(topic) = deps.catalog.view().topic(&partition) {
             let (segments, messages) = deps.topics.log_of(&partition, topic)?.parts();
@@ -74,7 +76,7 @@ pub(super) async fn call(
     })
 }
 
-/// One past the last offset that is shared.
+/// Returns the offset after the last message that the branch shares with its source.
 async fn end(name: &TopicName, log: &TopicLog, until: Until) -> Result<Offset, Fault> {
     let bounds = log.bounds();
     match until {

@@ -1,6 +1,6 @@
-//! Who belongs to the cluster, and which of its brokers take topics.
+//! Admin RPCs for cluster membership and for activating and draining brokers.
 //!
-//! Law: nothing is removed that has the only copy of something, and a broker that is alone says that it is.
+//! Invariant: a broker that still owns topics cannot be removed.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -15,16 +15,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Votes in a cluster, unless somebody asks for another number: two brokers may be away then.
+/// Default maximum number of Raft voters. Five voters tolerate two failures.
 const VOTERS: usize = 5;
-/// How long a new broker may take to catch up before it gets its vote.
+/// Time allowed for a joining broker to catch up with the Raft log before promotion to voter.
 const CATCH_UP: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long topics may take to move, unless somebody says so.
+/// Default timeout for moving topics off a broker that is being unloaded.
 const UNLOAD_SECONDS: u32 = 60;
-/// Topics that are named where they cannot move.
+/// Maximum number of topics that an unload response lists as failed to move.
 const NAMED_MAX: usize = 100;
-/// How long an answer waits for a move whose caller has named no time; the move goes on after that.
+/// How long an RPC without its own timeout waits for topic moves. The moves continue afterwards.
 const ANSWER: Duration = Duration::from_secs(10);
 
 pub(super) fn clustered(deps: &AdminDeps) -> Result<(), Fault> {
@@ -38,7 +38,7 @@ pub(super) fn clustered(deps: &AdminDeps) -> Result<(), Fault> {
     }
 }
 
-/// How the cluster stands, as every broker can say.
+/// Returns this broker's view of the Raft leader, term and membership.
 pub(super) async fn status(
     deps: &AdminDeps,
     _: proto::Empty,
@@ -60,7 +60,7 @@ pub(super) async fn status(
     })
 }
 
-/// Takes a broker in; it has no vote.
+/// Adds a broker to the cluster as a Raft learner.
 pub(super) async fn add(
     deps: &AdminDeps,
     request: proto::AddNodeRequest,
@@ -79,7 +79,7 @@ pub(super) async fn add(
     Ok(proto::AddNodeResponse { success: true, node_id: node, message })
 }
 
-/// Gives a broker a vote.
+/// Promotes a Raft learner to voter.
 pub(super) async fn promote(
     deps: &AdminDeps,
     request: proto::PromoteNodeRequest,
@@ -90,7 +90,8 @@ pub(super) async fn promote(
     Ok(proto::PromoteNodeResponse { success: true, message: format!("broker {node} has a vote") })
 }
 
-/// Takes a broker in, and gives it a vote if there are not enough.
+/// Adds a broker to the cluster, and promotes it to voter if the cluster is below its target voter
+/// count.
 pub(super) async fn join(
     deps: &AdminDeps,
     request: proto::JoinClusterRequest,
@@ -106,7 +107,7 @@ pub(super) async fn join(
     let promoted = loop {
         match deps.catalog.meta().enrol(Enrol::Promote { node, voters_max }).await {
             Ok(()) => break true,
-            // There are as many votes as there may be.
+            // The cluster already has the maximum number of voters.
             Err(fault) if fault.kind == FaultKind::Precondition => break false,
             Err(fault) if fault.kind == FaultKind::Retry && Instant::now() < until => {
                 sleep_until(Instant::now() + PAUSE).await;
@@ -123,7 +124,7 @@ pub(super) async fn join(
     })
 }
 
-/// Has a broker belong to the cluster no more.
+/// Removes a broker from the Raft membership and the catalog.
 pub(super) async fn remove(
     deps: &AdminDeps,
     request: proto::RemoveNodeRequest,
@@ -132,7 +133,8 @@ pub(super) async fn remove(
     let broker = NodeId(request.node_id);
     give_audit_log(deps, broker).await?;
     let view = deps.catalog.view();
-    // Asked of a copy first: who has topics keeps its vote as well.
+    // Try the removal on a copy of the catalog first, so that a broker that still owns topics keeps
+    // its Raft membership too.
     if view.broker(broker).is_some() {
         let change =
             danube_catalog::change::Command::new(RemoveBroker { broker }.into(), Clock::wall());
@@ -151,7 +153,8 @@ pub(super) async fn remove(
     Ok(proto::RemoveNodeResponse { success: true, message })
 }
 
-/// Has another broker keep what one has noted that is to go; of one that is away, what a shared store has of that.
+/// Moves the audit log of a broker that is being removed to another broker, provided that it owns
+/// no other topics. If the broker is unreachable, only the part in remote storage is kept.
 async fn give_audit_log(deps: &AdminDeps, broker: NodeId) -> Result<(), Fault> {
     let view = deps.catalog.view();
     let theirs = view.topics().filter(|(_, topic)| topic.owner == broker);
@@ -166,12 +169,12 @@ async fn give_audit_log(deps: &AdminDeps, broker: NodeId) -> Result<(), Fault> {
     for name in theirs {
         deps.catalog.commit_and_wait(ForceMove { broker, topic: Some(name.clone()) }).await?;
     }
-    // If it has them still, it is not removed, and that says so.
+    // After a timeout the broker still owns the topics, and the removal reports that.
     let _ = timeout(ANSWER, deps.catalog.until(|view| view.topics_owned(broker) == 0)).await;
     Ok(())
 }
 
-/// Has topics of a broker that is away go on without its disk.
+/// Fails over the topics of an unreachable broker without the data on its local disk.
 pub(super) async fn force_move(
     deps: &AdminDeps,
     caller: Caller,
@@ -209,7 +212,7 @@ pub(super) async fn finalize_upgrade(
     Ok(control::FinalizeUpgradeResponse { level: deps.catalog.view().level() })
 }
 
-/// Has a broker take topics.
+/// Marks a broker active, so that topics can be assigned to it.
 pub(super) async fn activate(
     deps: &AdminDeps,
     caller: Caller,
@@ -222,7 +225,7 @@ pub(super) async fn activate(
     Ok(proto::ActivateBrokerResponse { success: true })
 }
 
-/// Has a broker take no more topics, and gives those away that it has.
+/// Drains a broker: stops assigning topics to it and moves its topics to other brokers.
 pub(super) async fn unload(
     deps: &Arc<AdminDeps>,
     caller: Caller,
@@ -238,10 +241,10 @@ pub(super) async fn unload(
         };
         (request.namespaces_include.is_empty() || named(&request.namespaces_include))
             && !named(&request.namespaces_exclude)
-            // It writes there for as long as it is there.
+            // A broker writes to its audit topic for as long as it runs.
             && !is_audit_topic(name)
     };
-    // Before anything is changed.
+    // Plan first, so that a planning error leaves the broker's state unchanged.
     let moves = drain::plan(&view, broker, is_meant)?;
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
     let (started, total) = (!request.dry_run, count(moves.len()));
@@ -268,7 +271,7 @@ pub(super) async fn unload(
     Ok(answer)
 }
 
-/// All brokers, of which the one that is alone is one.
+/// Lists all brokers. A standalone broker lists itself.
 pub(super) async fn list(
     deps: &AdminDeps,
     _: proto::Empty,
@@ -292,7 +295,8 @@ pub(super) async fn list(
     Ok(proto::BrokerListResponse { brokers: brokers.collect() })
 }
 
-/// How a broker does, in a word.
+/// Returns a broker's status label: `away` (unreachable), `silent` (not responding to Raft), or its
+/// state in the catalog.
 pub(super) fn state(broker: &Broker, member: Option<&Member>) -> &'static str {
     match member {
         _ if broker.away_since.is_some() => "away",
@@ -343,7 +347,7 @@ fn parse(broker: &str) -> Result<NodeId, Fault> {
     broker.parse().map(NodeId).map_err(malformed)
 }
 
-/// `host:port`, as brokers know each other.
+/// Strips the scheme and trailing slash from an address, leaving `host:port`.
 fn bare(address: &str) -> &str {
     address.rsplit("://").next().unwrap_or_default().trim_end_matches('/')
 }

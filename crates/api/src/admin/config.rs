@@ -1,6 +1,5 @@
-//! The configuration beside storage and load manager: what is set for the brokers' own disks, and what this one was started with.
-//!
-//! Law: what is not said stays as it is.
+//! Admin RPCs that configure local WAL retention and export the broker's startup configuration.
+//! Settings omitted from a request keep their values.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -83,11 +82,9 @@ pub(super) async fn export(
     })
 }
 
-/// The configuration of a broker as files that it can be started with, without secrets.
+/// A broker's configuration, rendered as configuration files with secrets removed.
 #[derive(Debug, Clone)]
 pub struct ConfigFiles {
-    /// As YAML.
     pub yaml: String,
-    /// As JSON.
     pub json: String,
 }

@@ -1,4 +1,4 @@
-//! Set what a topic has beside its intent: durability, retention, limits, labels.
+//! Sets a topic's overrides of its intent's defaults: durability, retention, limits and labels.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;

@@ -1,6 +1,6 @@
-//! Who is connected to this broker, and what they do here.
+//! Lists this broker's client connections with their producers and consumers.
 //!
-//! Law: a topic is asked who holds its messages only when its figures say that somebody does.
+//! A topic actor is queried only if its gauges show messages in flight.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::peer::{Peer, Role};
@@ -12,11 +12,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// Connections that are told.
+/// Maximum number of connections in one response.
 const LEN_MAX: u32 = 1_000;
-/// Topics, and subscriptions, that are named of one connection.
+/// Maximum number of topics, and of subscriptions, listed per connection.
 const NAMED_MAX: usize = 5;
-/// Topics that are asked at a time.
+/// Maximum number of topic actors queried concurrently.
 const ASKED_MAX: usize = 64;
 
 pub(super) async fn list(
@@ -64,7 +64,7 @@ pub(super) async fn list(
     Ok(control::ListConnectionsResponse { connections: connections.collect(), total })
 }
 
-/// How many messages each consumer holds that holds any.
+/// Returns the number of in-flight messages per consumer, for topics that have any.
 async fn held(
     deps: &Arc<AdminDeps>,
     roles: impl Iterator<Item = &Role>,
@@ -78,7 +78,7 @@ async fn held(
     });
     let asked = stream::iter(holding).map(async |topic| topic.describe().await);
     let told = asked.buffer_unordered(ASKED_MAX).collect::<Vec<_>>().await;
-    // One that does not answer is on its way out, and what it had out comes back.
+    // A topic that does not respond is unloading, and its in-flight messages will be redelivered.
     let subscriptions = told.into_iter().flatten().flat_map(|topic| topic.subscriptions);
     let consumers = subscriptions.flat_map(|subscription| subscription.consumers);
     consumers.map(|consumer| (consumer.id, consumer.in_flight)).collect()
@@ -87,7 +87,7 @@ async fn held(
 fn tell(view: &Catalog, in_flight: u64, peer: &Peer, roles: &[Role]) -> Connection {
     let (mut publishes, mut consumes) = (BTreeSet::new(), BTreeSet::new());
     for role in roles {
-        // One that was deleted just now is nobody's any more.
+        // Skip a topic that has just been deleted.
         let Some((name, _)) = view.topic_by_id(role.topic()) else { continue };
         let name = name.partition().map_or_else(|| name.clone(), |(base, _)| base);
         match role {

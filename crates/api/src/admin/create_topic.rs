@@ -1,4 +1,4 @@
-//! Make a topic, plain or partitioned, with or without an intent.
+//! Creates a topic, plain or partitioned, with or without an intent.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -51,8 +51,8 @@ pub(super) async fn partitioned(
     Ok(proto::TopicResponse { success: true })
 }
 
-/// The compatible wire cannot leave the strategy out: NonReliable, its first value, says nothing beside
-/// an intent.
+/// Resolves the intent and delivery mode of a compatible API request. That API cannot omit the
+/// dispatch strategy, so its default value, `NonReliable`, counts as unset when an intent is given.
 fn strategy(
     name: &TopicName,
     intent: Option<String>,
@@ -63,7 +63,8 @@ fn strategy(
     settle(name, intent.as_deref().map(Intent::parse).transpose()?, asked)
 }
 
-/// What a topic is for and how it delivers.
+/// Resolves a topic's delivery mode from its intent and the requested mode. Fails if the two
+/// conflict.
 fn settle(
     name: &TopicName,
     intent: Option<Intent>,
@@ -89,7 +90,7 @@ pub(super) async fn with_intent(
 ) -> Result<control::CreateTopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
     let asked = request.delivery.as_deref().map(convert::delivery_word).transpose()?;
-    // Who says how it delivers has said enough.
+    // An explicit delivery mode suppresses the default intent.
     let default = deps.default_intent.filter(|_| asked.is_none());
     let intent = request.intent.as_deref().map(Intent::parse).transpose()?.or(default);
     let (intent, delivery) = settle(&name, intent, asked)?;
@@ -115,7 +116,8 @@ pub(super) async fn with_intent(
     Ok(control::CreateTopicResponse { topics })
 }
 
-/// Proposes the topic; answers everything that was made.
+/// Commits the topic to the catalog and returns the names of all topics created, including
+/// partitions and the dead-letter topic.
 async fn create(
     deps: &AdminDeps,
     caller: &Caller,

@@ -1,5 +1,5 @@
-//! Remove a topic with all its partitions, subscriptions and messages. Its dead letters go along if there are
-//! none; else they stay: they are a topic of their own, and may be the only copy of something.
+//! Deletes a topic with all its partitions, subscriptions and messages. Its dead-letter topic is
+//! deleted too only if empty, because it may hold the only copy of a message.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -23,7 +23,7 @@ pub(super) async fn call(
     }
     let letters = own_letters(&deps.catalog.view(), &name);
     let change = DeleteTopic { name: name.clone() };
-    // From here on nobody loads it again; then whoever has it loaded lets go.
+    // After the commit the topic cannot be loaded again, and its owner unloads it.
     deps.access.commit_and_wait_as(change, &caller).await?;
     tracing::info!(topic = %name, "deleted");
     if let Some(letters) = letters
@@ -39,8 +39,8 @@ pub(super) async fn call(
     Ok(proto::TopicResponse { success: true })
 }
 
-/// Returns true, once, for a dead-letter topic that went with its topic. The first release kept such a
-/// topic, so its scripts delete both, one after the other.
+/// Returns true, once, for a dead-letter topic that was deleted along with its source topic. The
+/// first release kept such topics, so scripts written for it delete both in turn.
 fn was_deleted_with_source(deps: &AdminDeps, name: &TopicName) -> bool {
     if !name.is_dead_letter() || !deps.catalog.view().partitions(name).is_empty() {
         return false;
@@ -50,7 +50,7 @@ fn was_deleted_with_source(deps: &AdminDeps, name: &TopicName) -> bool {
     at.and_then(|at| deleted.remove(at)).is_some()
 }
 
-/// The topic that was made for the dead letters of this one alone.
+/// Returns the topic's dedicated dead-letter topic, or `None` if it has none or uses a custom one.
 fn own_letters(view: &Catalog, name: &TopicName) -> Option<TopicName> {
     let partitions = view.partitions(name);
     let first = view.topic(partitions.first()?)?;

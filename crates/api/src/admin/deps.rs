@@ -72,5 +72,5 @@ impl Default for AdminState {
     }
 }
 
-/// Of which subscription, its first unfinished offset, and when that message was published.
+/// Maps a subscription to its first unacknowledged offset and that message's publish time.
 pub(crate) type Ages = HashMap<(TopicId, SubscriptionId), (Offset, u64)>;

@@ -1,6 +1,5 @@
-//! How the cluster does, its brokers, and the topics that move.
-//!
-//! Law: it is answered without a quorum too, and by a broker that is alone.
+//! Reports cluster health, members and topic moves in progress. Works without a quorum and on a
+//! standalone broker.
 
 use super::cluster::state;
 use crate::admin::deps::AdminDeps;
@@ -11,7 +10,7 @@ use danube_core::{Fault, NodeId, TopicName};
 use danube_meta::Member;
 use danube_wire::proto::control::{self, ClusterFinding, ClusterMember, TopicMove};
 
-/// Moves that are named.
+/// Maximum number of topic moves listed in a response.
 const MOVES_MAX: usize = 100;
 
 pub(super) async fn call(
@@ -35,12 +34,13 @@ pub(super) async fn call(
         members: members.iter().filter_map(|it| member(deps, &view, it)).collect(),
         moves_total: (moves.len() + moving.count()) as u64,
         moves,
-        // A broker that is alone uses whatever it knows.
+        // A standalone broker always uses the newest format level that it supports.
         level: if deps.catalog.in_cluster() { view.level() } else { LEVEL },
     })
 }
 
-/// `None` for one that was added a moment ago, and has not said yet where it is.
+/// Describes a cluster member. Returns `None` for a new member that has not registered its
+/// addresses yet.
 fn member(deps: &AdminDeps, view: &Catalog, member: &Member) -> Option<ClusterMember> {
     let (address, state, reason, level) = match view.broker(member.node) {
         Some(it) => (&*it.at.broker, state(it, Some(member)), &*it.reason, it.level),

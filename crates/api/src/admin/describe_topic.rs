@@ -1,4 +1,4 @@
-//! Everything there is to say about a topic: settings from the catalog, figures from its actors.
+//! Describes a topic: settings from the catalog and statistics from its partitions' actors.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_registry as schema;

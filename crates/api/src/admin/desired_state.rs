@@ -1,4 +1,4 @@
-//! Manifests in the words of the existing product: the same plan, told in fewer of them.
+//! The compatible API's desired-state RPCs, implemented on top of manifest planning and apply.
 
 use super::apply;
 use crate::admin::deps::AdminDeps;
@@ -53,7 +53,7 @@ fn whole(text: String, prune: bool, force: bool) -> ApplyManifestRequest {
     ApplyManifestRequest { files, prune, force, ..ApplyManifestRequest::default() }
 }
 
-/// The answer, unless there is something wrong that makes it no plan.
+/// Returns the response unchanged, or an error if the manifest is invalid or its plan was refused.
 fn accepted(answer: ApplyManifestResponse) -> Result<ApplyManifestResponse, Fault> {
     if !answer.problems.is_empty() {
         let problems = answer.problems.iter().map(|problem| {
@@ -72,7 +72,7 @@ fn accepted(answer: ApplyManifestResponse) -> Result<ApplyManifestResponse, Faul
     Ok(answer)
 }
 
-/// What is done with an object; nothing of one that is as it should be.
+/// Converts a plan item to a desired-state action. Returns `None` for an unchanged object.
 fn action(item: &PlanItem) -> Option<proto::DesiredStateAction> {
     let verb = match &*item.action {
         "prune" => "delete",

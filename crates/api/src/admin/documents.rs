@@ -1,4 +1,4 @@
-//! The catalog as documents, for people who want to see what is stored.
+//! Exposes the catalog's contents as JSON documents for inspection.
 
 use crate::admin::deps::AdminDeps;
 use danube_core::Fault;

@@ -1,4 +1,4 @@
-//! Why a subscription does not move, in the words of the existing product, and what to do about it.
+//! The compatible API's RPC that explains why a subscription is stalled and suggests a remedy.
 
 use crate::admin::deps::AdminDeps;
 use danube_core::text::shell_flag;
@@ -26,13 +26,13 @@ pub(super) async fn call(
         let own = found.subscriptions.into_iter().find(|known| known.name == subscription);
         parts.extend(own.map(|own| (partition, own)));
     }
-    // Where most waits is what somebody wants to hear of.
+    // Diagnose the partition with the largest backlog.
     let Some((partition, worst)) = parts.iter().max_by_key(|(_, part)| part.backlog) else {
         return Ok(answer);
     };
     for (_, part) in &parts {
         let consumers = part.consumers.iter().filter(|consumer| consumer.connected);
-        // One that joined the topic is at each of its partitions.
+        // A consumer attaches to every partition, so take the maximum instead of the sum.
         answer.consumer_count = answer.consumer_count.max(consumers.count() as u64);
         answer.backlog += part.backlog;
         answer.in_flight_count += part.in_flight;
@@ -52,7 +52,7 @@ pub(super) async fn call(
     Ok(answer)
 }
 
-/// What to do about a reason, if anything.
+/// Returns the suggested remedy for a stall reason code, if there is one.
 fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Option<String> {
     let of = format!("{topic} {}", shell_flag("subscription", subscription.as_str()));
     Some(match why {

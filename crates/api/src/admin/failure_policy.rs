@@ -1,7 +1,8 @@
-//! What a subscription does with failures: show it, and set it.
+//! Gets and sets a subscription's failure policy.
 //!
-//! A policy may be set before its subscription exists; it is then waiting for it. On a partitioned
-//! topic both work on all partitions. Connected consumers feel the change at once.
+//! A policy may be set before its subscription exists, and then applies once it is created. Both
+//! operations cover all partitions of a topic. A change takes effect immediately for connected
+//! consumers.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -42,7 +43,8 @@ pub(super) async fn explain(
     let view = deps.catalog.view();
     let partitions = deps.catalog.partitions(&name)?;
     let topics = partitions.iter().filter_map(|name| Some((name, view.topic(name)?)));
-    // All partitions have the same, but for one that nobody has subscribed to yet.
+    // All partitions have the same policy, except those on which the subscription does not exist
+    // yet.
     let mut found = control::ExplainFailurePolicyResponse::default();
     for (name, topic) in topics {
         found.is_there |= topic.subscriptions.contains_key(&subscription);

@@ -1,4 +1,4 @@
-//! Which topics there are.
+//! Lists the topics of a namespace or a broker.
 
 use crate::admin::deps::AdminDeps;
 use danube_catalog as catalog;
@@ -24,7 +24,7 @@ pub(super) async fn of_broker(
     Ok(proto::TopicInfoListResponse { topics })
 }
 
-/// Refuses a broker that is not there.
+/// Resolves a broker ID, and fails with a not-found error if no such broker exists.
 pub(super) fn check_broker(deps: &AdminDeps, id: &str) -> Result<NodeId, Fault> {
     let (node, view) = (deps.catalog.node(), deps.catalog.view());
     let known = view.brokers().map(|(known, _)| known).chain([node]);

@@ -1,4 +1,4 @@
-//! What there is as a manifest, and what has moved away from those that were applied.
+//! Exports the catalog as a manifest and lists drift from applied manifests.
 
 use crate::admin::deps::AdminDeps;
 use danube_catalog::manifest::{self, Drifted, FieldChange};

@@ -1,9 +1,9 @@
-//! What administrators ask: the compatible package `danube_admin`, and our own
-//! `danube.control.v1` for what that one has no words for.
+//! The admin gRPC services: the compatible API's `danube_admin` package, and `danube.control.v1`
+//! for operations that it lacks.
 //!
-//! Each operation is a function in a file of its own; the services below only translate. What
-//! changes the catalog is answered once this broker works by the change
-//! ([`change`](danube_broker_node::CatalogClient::commit_and_wait)).
+//! The service implementations only dispatch to handlers in the submodules. An RPC that changes the
+//! catalog returns after this broker has applied the change (see
+//! [`commit_and_wait`](danube_broker_node::CatalogClient::commit_and_wait)).
 
 mod apply;
 mod balance;
@@ -56,7 +56,7 @@ pub use deps::{AdminDeps, AdminState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// All services for administrators.
+/// Implements all admin gRPC services.
 #[derive(Clone)]
 pub struct Admin {
     dispatcher: Dispatcher,
@@ -69,7 +69,7 @@ impl Admin {
     }
 }
 
-/// Whose methods these are, for the macros.
+/// The service type that the RPC macros implement methods for.
 type This = Admin;
 
 impl BrokerAdmin for Admin {
@@ -183,7 +183,7 @@ impl Control for Admin {
     unary!("Control", list_schema_history, schemas: schema::control::history, control::ListSchemaHistoryRequest => control::ListSchemaHistoryResponse);
 }
 
-/// A namespace that must exist.
+/// Parses a namespace name, and fails with a not-found error if the namespace does not exist.
 fn existing_namespace(deps: &AdminDeps, name: &str) -> Result<NamespaceName, Fault> {
     let name = NamespaceName::parse(name)?;
     if deps.catalog.view().namespace(&name).is_none() {
@@ -194,7 +194,8 @@ fn existing_namespace(deps: &AdminDeps, name: &str) -> Result<NamespaceName, Fau
     Ok(name)
 }
 
-/// Where the partitions of `topic` end now that keep something.
+/// Returns the current end offset of each `Reliable` partition of `topic`. The map is empty if the
+/// topic does not exist.
 async fn ends(deps: &AdminDeps, topic: &TopicName) -> Result<BTreeMap<TopicName, Offset>, Fault> {
     match deps.catalog.view().partitions(topic).is_empty() {
         true => Ok(BTreeMap::new()),
@@ -202,8 +203,8 @@ async fn ends(deps: &AdminDeps, topic: &TopicName) -> Result<BTreeMap<TopicName,
     }
 }
 
-/// The offsets that a new subscription of `topic` starts at, by partition: at `position`, or where the
-/// topic has new ones start. A `NonReliable` topic has no places to choose from.
+/// Returns the start offset per partition for a new subscription of `topic`: at `position`, or at
+/// the topic's default start. `NonReliable` partitions have no offsets and are omitted.
 async fn starts(
     deps: &AdminDeps,
     topic: &TopicName,

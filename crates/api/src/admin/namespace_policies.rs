@@ -1,4 +1,4 @@
-//! The limits of a namespace's topics: show what holds, and set some.
+//! Gets and sets the limits that apply to a namespace's topics.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -48,7 +48,7 @@ fn answer(deps: &AdminDeps, namespace: &NamespaceName) -> control::GetNamespaceP
     control::GetNamespacePoliciesResponse { policies: policies.collect() }
 }
 
-/// What holds for a topic of the namespace that sets nothing itself.
+/// Returns the effective limits for a topic in the namespace that has no overrides.
 pub(super) fn effective(deps: &AdminDeps, name: &NamespaceName) -> Vec<(Limit, Setting<u32>)> {
     let view = deps.catalog.view();
     let holds = |limit| view.namespace_policy(name, limit, deps.catalog.defaults());

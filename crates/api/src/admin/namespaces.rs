@@ -1,4 +1,4 @@
-//! Namespaces: list, create, delete, and what is in them.
+//! Lists, creates and deletes namespaces, and reports their topics and policies.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -31,7 +31,7 @@ pub(super) async fn policies(
     request: proto::NamespaceRequest,
 ) -> Result<proto::PolicyResponse, Fault> {
     let namespace = super::existing_namespace(deps, &request.name)?;
-    // What holds, in the compatible form: a number for each limit, 0 for none.
+    // The compatible API expects one number per effective limit, with 0 for unlimited.
     let policies = super::namespace_policies::effective(deps, &namespace);
     let policies: BTreeMap<&str, u32> =
         policies.into_iter().map(|(limit, setting)| (limit.as_str(), setting.value)).collect();

@@ -1,4 +1,4 @@
-//! What this broker said and did lately: lines of its log, and an hour of its metrics.
+//! Returns this broker's recent log lines and the last hour of its metrics.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_telemetry::Clock;
@@ -7,7 +7,7 @@ use danube_broker_telemetry::metrics::{Selector, Told};
 use danube_core::{Fault, WallMs};
 use danube_wire::proto::danube_admin as proto;
 
-/// Lines of an answer unless somebody says otherwise.
+/// Number of log lines returned when the request sets no limit.
 const LINES: u32 = 100;
 
 pub(super) async fn logs(

@@ -1,7 +1,7 @@
-//! Look at messages where they lie. No subscription, no consumer and no counter hears of it: the
-//! log is read directly, and the topic's actor is not asked.
+//! Reads messages directly from the log, bypassing the topic actor, so that no subscription,
+//! consumer or counter is affected.
 //!
-//! Law: an answer is bounded in messages and bytes; what does not fit is said to be there.
+//! A response is limited in messages and bytes, and is flagged if the byte limit truncated it.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -15,9 +15,9 @@ use danube_wire::record::Record;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Messages of one answer.
+/// Maximum number of messages in one response.
 const MESSAGES_MAX: u32 = 1_000;
-/// Bytes of the messages of one answer, apart from the first.
+/// Maximum total size of the messages in one response. The first message may exceed it.
 const BYTES_MAX: usize = 8 << 20;
 
 pub(super) async fn call(
@@ -69,7 +69,7 @@ pub(super) async fn compatible(
     Ok(proto::PeekMessagesResponse { topic: request.topic, messages: messages.collect() })
 }
 
-/// The latest `count` messages of a topic, over all its partitions.
+/// Returns the latest `count` messages of a topic across all its partitions.
 pub(super) async fn latest(
     deps: &Arc<AdminDeps>,
     name: &TopicName,
@@ -82,7 +82,8 @@ pub(super) async fn latest(
     Ok(answer)
 }
 
-/// The messages of each partition from a place on; none of those that do not have the place.
+/// Reads up to `limit` messages from each partition, starting at `from`. Skips partitions that lack
+/// the subscription named by `from`.
 async fn heads(
     deps: &Arc<AdminDeps>,
     name: &TopicName,
@@ -101,11 +102,11 @@ async fn heads(
     Ok(heads)
 }
 
-/// Where to begin.
+/// The position at which a peek starts reading.
 enum From {
     Position(Position),
     Cursor(SubscriptionName),
-    /// So many before the end.
+    /// Starts this many messages before the end of the log.
     Last(u32),
 }
 
@@ -121,7 +122,7 @@ impl From {
         }
     }
 
-    /// The offset that this means in one partition; `None` where it does not have the
+    /// Resolves the start offset in one partition. Returns `None` if the partition lacks the
     /// subscription.
     async fn offset(
         &self,
@@ -139,11 +140,11 @@ impl From {
     }
 }
 
-/// The first messages of one partition.
+/// The messages that a peek has read from one partition.
 struct Head {
     partition: TopicName,
     messages: VecDeque<(Offset, Record)>,
-    /// More would have fitted the limit, but not the answer.
+    /// Whether the byte limit stopped the read before the message limit was reached.
     cut: bool,
 }
 
@@ -187,8 +188,7 @@ impl Head {
     }
 }
 
-/// The first messages of all partitions: each partition's in its order, the earliest published of
-/// their heads first.
+/// Merges the partitions' messages by publish time, preserving the order within each partition.
 fn merge(mut heads: Vec<Head>, limit: usize) -> control::PeekMessagesResponse {
     let mut answer = control::PeekMessagesResponse::default();
     let mut bytes = 0;

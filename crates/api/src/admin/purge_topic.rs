@@ -1,7 +1,7 @@
-//! Remove the messages of a topic, all of them or up to a place. Subscriptions go on behind it, and so do
-//! those who are connected.
+//! Removes a topic's messages, either all or up to a position. Subscriptions and connected
+//! consumers continue after the purged range.
 //!
-//! Every partition is asked where the place is before the first one loses anything.
+//! The position is resolved in every partition before any partition is purged.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_topics::scan;

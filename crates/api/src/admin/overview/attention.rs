@@ -1,7 +1,7 @@
-//! What needs attention first: a log that cannot be written, topics that are damaged, messages that
-//! block, backlogs that nobody works on, dead letters that wait.
+//! Finds the problems that need an operator's attention: a failing log, damaged topics, blocked
+//! messages, backlogs without consumers, and pending dead letters.
 //!
-//! Law: a topic is asked for its reason only when its figures give a cause, and only so many are.
+//! To bound the cost, only a limited number of topics whose gauges suggest a problem are queried.
 
 use super::Part;
 use crate::admin::deps::AdminDeps;
@@ -11,12 +11,12 @@ use danube_wire::proto::control::Attention;
 use futures::future::join_all;
 use std::sync::Arc;
 
-/// Lines that are told.
+/// Maximum number of attention items in a response.
 const LEN_MAX: usize = 50;
-/// Deliveries from which on a message that comes again and again is worth a line.
+/// Number of failed delivery attempts from which a message is reported.
 const ATTEMPTS_MIN: u32 = 3;
 
-/// The most urgent lines, and how many there would be in all.
+/// Returns the most urgent attention items and the total count before truncation.
 pub(super) async fn of(deps: &Arc<AdminDeps>, parts: &[Part<'_>]) -> (Vec<Attention>, u64) {
     let mut lines: Vec<Attention> = of_log(deps).into_iter().collect();
     let mut suspects: Vec<&Part<'_>> = Vec::new();
@@ -46,7 +46,8 @@ pub(super) async fn of(deps: &Arc<AdminDeps>, parts: &[Part<'_>]) -> (Vec<Attent
     (lines, total)
 }
 
-/// What concerns every topic.
+/// Returns an attention item if the local log is failing or the disk is full, which affects every
+/// topic.
 fn of_log(deps: &Arc<AdminDeps>) -> Option<Attention> {
     let (code, why) = match deps.status.log_failing() {
         Some(why) => ("log_failing", why),
@@ -66,7 +67,8 @@ fn letters(count: u64) -> String {
     }
 }
 
-/// How much cause there is to ask the topic; 1 is a mere suspicion.
+/// Scores how strongly a topic's gauges indicate a problem: 0 is none, 1 is possible, and higher is
+/// certain.
 fn cause(vital: &Vital) -> u8 {
     let sums = &vital.sums;
     match () {
@@ -78,7 +80,7 @@ fn cause(vital: &Vital) -> u8 {
     }
 }
 
-/// Where a line stands; the lower the earlier. `None`: it needs nobody's attention.
+/// Returns the sort rank of a reason code, lowest first, or `None` if it needs no attention.
 fn rank(code: &str) -> Option<u8> {
     Some(match code {
         "log_failing" | "disk_full" | "damaged" => 0,
@@ -103,7 +105,8 @@ fn line(code: &str, part: &Part<'_>, why: &str, backlog: u64) -> Attention {
     }
 }
 
-/// What the topic's subscriptions say, or what the log says of them where it is not loaded.
+/// Returns attention items for a partition's subscriptions, from its actor or, if it is not loaded,
+/// from the log.
 async fn ask(deps: &Arc<AdminDeps>, part: &Part<'_>) -> Vec<Attention> {
     let of = |name: &str, (code, why): (&'static str, String), backlog| Attention {
         subscription: Some(name.to_owned()),
@@ -125,7 +128,7 @@ async fn ask(deps: &Arc<AdminDeps>, part: &Part<'_>) -> Vec<Attention> {
         });
         return told.collect();
     }
-    // It may be on its way out; the next look finds it as it is then.
+    // The topic may be unloading. Skip it; the next overview reports its new state.
     let Ok(handle) = deps.topics.get(part.name).await else { return Vec::new() };
     let Ok(described) = handle.describe().await else { return Vec::new() };
     let told = described.subscriptions.into_iter().filter_map(|known| {
@@ -135,7 +138,7 @@ async fn ask(deps: &Arc<AdminDeps>, part: &Part<'_>) -> Vec<Attention> {
     told.collect()
 }
 
-/// Why a subscription needs attention, if it does.
+/// Returns a reason code and an explanation if the subscription needs attention.
 fn reason(known: &SubscriptionDescription) -> Option<(&'static str, String)> {
     if rank(known.why_code).is_some() && known.why_code != "no_consumer" {
         return Some((known.why_code, known.why.clone()));

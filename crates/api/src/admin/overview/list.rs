@@ -1,4 +1,4 @@
-//! Every topic partition by name, with what it is for and its figures, page by page.
+//! Lists topic partitions in name order, one page at a time, with their intent and statistics.
 
 use super::{Part, merge};
 use crate::admin::deps::AdminDeps;
@@ -7,7 +7,7 @@ use danube_core::{Fault, NamespaceName};
 use danube_wire::proto::control::{self, ListedTopic};
 use std::sync::Arc;
 
-/// Topics of one page.
+/// Maximum number of topics per page.
 const PAGE_MAX: usize = 1_000;
 
 pub(in crate::admin) async fn call(

@@ -1,6 +1,7 @@
-//! One answer of those that the brokers of a cluster give, each for the topics that it serves.
+//! Merges the per-broker responses of a cluster, each covering that broker's topics, into one
+//! response.
 //!
-//! Law: what somebody sees is the same whichever broker he asks.
+//! Invariant: the merged result is the same whichever broker the client calls.
 
 use super::{Order, ROWS_MAX};
 use crate::admin::deps::AdminDeps;
@@ -12,12 +13,14 @@ use danube_wire::proto::control::{
 };
 use std::collections::BTreeMap;
 
-/// Topics that one broker tells another of at once: pages beyond are empty in a cluster.
+/// Maximum number of overview rows requested from each broker. In a cluster, pages beyond this row
+/// are empty.
 pub(super) const ASKED_MAX: u32 = 20_000;
-/// What needs attention, at most.
+/// Maximum number of attention items in a merged overview.
 const ATTENTION_MAX: usize = 50;
 
-/// Whether this broker tells of a topic: it serves it, or who does is silent.
+/// Checks whether this broker reports on a topic: it owns the topic, or stands in for an owner that
+/// does not respond.
 pub(super) fn is_told_here(deps: &AdminDeps, caller: &Caller, topic: &Topic) -> bool {
     let owner = topic.owner;
     !deps.catalog.in_cluster()
@@ -25,11 +28,12 @@ pub(super) fn is_told_here(deps: &AdminDeps, caller: &Caller, topic: &Topic) -> 
         || caller.answers_for.as_ref().is_some_and(|it| it.0.contains(&owner))
 }
 
-/// Each broker is asked for the same page.
+/// Leaves the request unchanged, because every broker is queried for the same page.
 pub(in crate::admin) fn as_it_is(_: &mut ListTopicsRequest) {}
 
-/// A page of topics: up to where everybody has told all that there are. The first answer names every topic and its owner, as
-/// around a move two brokers may each take it for the other's, or for their own; figures are those of that owner.
+/// Merges topic list pages, ending at the last name up to which every broker's list is complete.
+/// The first response decides each topic's owner, because brokers may disagree during a move.
+/// Statistics come from that owner.
 pub(in crate::admin) fn topics(
     _: &ListTopicsRequest,
     answers: Vec<ListTopicsResponse>,
@@ -49,12 +53,14 @@ pub(in crate::admin) fn topics(
     ListTopicsResponse { topics, has_more }
 }
 
-/// What each broker is asked for a page of all.
+/// Rewrites an overview request so that each broker returns all rows up to the end of the requested
+/// page.
 pub(in crate::admin) fn widen(request: &mut OverviewRequest) {
     (request.skip, request.limit) = (0, request.skip.saturating_add(request.limit).min(ASKED_MAX));
 }
 
-/// The first answer is that of the broker which was asked.
+/// Merges per-broker overviews and selects the requested page. The first response must be from the
+/// broker that the client called.
 pub(in crate::admin) fn overviews(
     request: &OverviewRequest,
     answers: Vec<OverviewResponse>,
@@ -68,7 +74,7 @@ pub(in crate::admin) fn overviews(
         for row in told {
             match rows.get_mut(&row.name) {
                 Some(same) => {
-                    // A row of many topics, of which each broker has some.
+                    // This row aggregates topics that are spread over several brokers.
                     same.figures = Some(sum(same.figures.take(), row.figures));
                     same.topics += row.topics;
                     same.dead_letters += row.dead_letters;

@@ -1,10 +1,9 @@
-//! What the broker does now, what needs attention first, and a page of its topics with figures.
+//! Builds the broker overview: totals, problems that need attention, and a page of topics with
+//! statistics.
 //!
-//! One pass over the catalog. A loaded topic's figures are those that its actor left last, so that
-//! none is woken; what is not loaded does nothing, and the log knows how far it is. Only the few
-//! topics that seem to need attention are asked why.
-//!
-//! Law: a look costs what its answer shows and one short step per topic; nothing is loaded for it.
+//! The overview makes one pass over the catalog. It reads the gauges that loaded topics last
+//! published, without waking their actors, and reads the progress of unloaded topics from the log.
+//! Only the few topics that appear to need attention are queried.
 
 mod attention;
 pub(super) mod list;
@@ -25,7 +24,7 @@ use danube_wire::proto::control::{self, Figures, TopicFigures};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-/// Topics of one page.
+/// Maximum number of rows per page.
 const ROWS_MAX: u32 = 500;
 
 pub(super) async fn call(
@@ -38,7 +37,7 @@ pub(super) async fn call(
         "" => None,
         name => Some(NamespaceName::parse(name)?),
     };
-    // In a cluster each broker is asked for all that comes before the page as well.
+    // In a cluster, each broker must also return all rows that precede the page.
     let most = if deps.catalog.in_cluster() { merge::ASKED_MAX } else { ROWS_MAX };
     if request.limit > most {
         return Err(Fault::invalid(format!(
@@ -91,17 +90,17 @@ pub(super) async fn call(
     })
 }
 
-/// One topic partition as it stands.
+/// A snapshot of the state of one topic partition.
 struct Part<'a> {
     name: &'a TopicName,
-    /// The topic that it is one of the partitions of, or it.
+    /// The partitioned topic's name, or `name` for an unpartitioned topic.
     base: TopicName,
-    /// 0 for a plain topic.
+    /// The topic's partition count, or 0 if it is unpartitioned.
     partitions: u32,
-    /// The topic whose dead letters lie in it, if that is still there.
+    /// For a dead-letter topic, its source topic if that still exists.
     source: Option<TopicName>,
     topic: &'a catalog::Topic,
-    /// Where there is one.
+    /// The partition's log, or `None` for a `NonReliable` topic.
     log: Option<TopicLog>,
     bounds: Bounds,
     vital: Vital,
@@ -134,7 +133,7 @@ impl<'a> Part<'a> {
         Part { name, base, partitions, source, topic, log, bounds, vital, is_loaded }
     }
 
-    /// Dead letters that no replay has published again.
+    /// Returns the number of dead letters that have not been replayed.
     fn letters(&self) -> u64 {
         let Some(log) = self.log.as_ref().filter(|_| self.name.is_dead_letter()) else { return 0 };
         log.subscription(SubscriptionId::REPLAY, Offset(0))
@@ -143,7 +142,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// The figures of a topic that is not loaded.
+/// Computes the gauges of an unloaded topic from its log.
 fn asleep(log: &TopicLog, bounds: Bounds, topic: &catalog::Topic, consumers: u64) -> Vital {
     let mut vital = Vital::default();
     vital.sums.consumers = consumers;
@@ -175,14 +174,14 @@ fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> Figures {
     figures
 }
 
-/// How many topics those are, a partitioned one as one.
+/// Counts the topics among `parts`. A partitioned topic counts once.
 fn count<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> u32 {
     let is_first = |name: &TopicName| name.partition().is_some_and(|(_, index)| index == 0);
     let topics = parts.filter(|part| part.partitions == 0 || is_first(part.name));
     u32::try_from(topics.count()).unwrap_or(u32::MAX)
 }
 
-/// A plain topic, all partitions of one, or many topics.
+/// An overview row: one topic with all its partitions, one partition, or a group of topics.
 struct Row<'a> {
     name: String,
     topic: &'a catalog::Topic,
@@ -192,8 +191,8 @@ struct Row<'a> {
     letters: u64,
 }
 
-/// A row for each topic, with its dead letters; one for all that a template made if nothing was
-/// searched for; one for each partition if partitions were.
+/// Builds one row per topic, including its dead-letter count. Without a search, all topics created
+/// from one template share a row. A partition search gives one row per partition.
 fn rows<'a>(parts: &[&'a Part<'a>], search: &Search) -> Vec<Row<'a>> {
     let (is_all, apart) = (matches!(search, Search::All), matches!(search, Search::Partition(_)));
     let shown: HashSet<&TopicName> = parts.iter().map(|part| &part.base).collect();
@@ -220,9 +219,9 @@ fn rows<'a>(parts: &[&'a Part<'a>], search: &Search) -> Vec<Row<'a>> {
     rows
 }
 
-/// A row for many topics.
+/// Builds one row that aggregates a group of topics.
 fn fleet<'a>(name: String, parts: &[&'a Part<'a>]) -> Option<Row<'a>> {
-    // What has failed lies beside the queues, and is none.
+    // Dead-letter topics do not count toward the group's size.
     let queues = parts.iter().copied().filter(|part| !part.name.is_dead_letter());
     let topics = count(queues).max(1);
     Some(Row { topics, partitions: 0, ..row(name, parts)? })
@@ -240,12 +239,12 @@ fn row<'a>(name: String, parts: &[&'a Part<'a>]) -> Option<Row<'a>> {
     Some(Row { name, topic, topics: 0, partitions: *partitions, figures, letters })
 }
 
-/// Which topics somebody wants to see.
+/// The overview's filter on topic names.
 enum Search {
     All,
-    /// Those with this in their name, in lower case.
+    /// Matches topics whose lowercased name contains this text.
     Text(String),
-    /// The same, of partitions.
+    /// Matches partitions whose lowercased name contains this text.
     Partition(String),
     Pattern(TopicPattern),
 }
@@ -288,11 +287,11 @@ impl Row<'_> {
     }
 }
 
-/// In which order topics are told.
+/// The sort order of overview rows.
 #[derive(Debug, Clone, Copy)]
 enum Order {
     Name,
-    /// By a figure, the highest first.
+    /// Sorts by one statistic, highest first.
     Figure(fn(&Figures) -> f64),
 }
 

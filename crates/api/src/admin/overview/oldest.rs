@@ -1,9 +1,7 @@
-//! The oldest message that a subscription has yet to finish.
+//! Finds the oldest unacknowledged message for the overview.
 //!
-//! When a message was published stands in its record, so the first unfinished one is read, once per
-//! place where a subscription stands.
-//!
-//! Law: one look reads at most so many messages, and remembers at most so many.
+//! The publish time is stored in the record, so each subscription's first unacknowledged record is
+//! read once and its time is cached. Both the reads per call and the cache are bounded.
 
 use super::Part;
 use crate::admin::deps::{AdminDeps, Ages};
@@ -14,13 +12,13 @@ use danube_wire::proto::control::Unfinished;
 use danube_wire::record::Record;
 use std::sync::Arc;
 
-/// Topic partitions that one look considers: those with the largest backlog.
+/// Maximum number of partitions examined per call, largest backlog first.
 const PARTS_MAX: usize = 64;
-/// Subscriptions of one of them.
+/// Maximum number of subscriptions examined per partition.
 const SUBSCRIPTIONS_MAX: usize = 8;
-/// Places that are remembered.
+/// Maximum number of entries in the publish time cache.
 const PLACES_MAX: usize = 1_024;
-/// One message, whatever its size.
+/// A read limit that returns exactly one message, whatever its size.
 const READ: ReadLimit = ReadLimit { records_max: 1, bytes_max: 1 };
 
 pub(super) async fn of(deps: &Arc<AdminDeps>, parts: &[Part<'_>]) -> Option<Unfinished> {
@@ -41,7 +39,7 @@ pub(super) async fn of(deps: &Arc<AdminDeps>, parts: &[Part<'_>]) -> Option<Unfi
             let publish_time = match before {
                 Some((at, time)) if at == offset => time,
                 _ => {
-                    // What cannot be read is told elsewhere.
+                    // Read errors are reported elsewhere.
                     let Ok(batch) = scan::read(log, offset, READ).await else { continue };
                     let Some((_, stored)) = batch.records.into_iter().next() else { continue };
                     let Ok(record) = Record::parse(stored) else { continue };
