@@ -1,9 +1,8 @@
-//! The consumers of a session: which topics they join, and what they say of messages.
+//! The consumers of a session: joins them to topics and passes on their settlements (acks, nacks
+//! and lease extensions).
 //!
-//! What this leaves to others: who gets what and what an ack means (the topics), and how deliveries share
-//! the connection ([`danube_core::turns`]).
-//!
-//! Law: an ack counts for the delivery that it names, and is answered once a restart would know of it.
+//! Invariant: an ack applies only to the delivery attempt that it names, and is confirmed only once
+//! it would survive a restart.
 
 use super::outbox::{Outbox, SettleAnswer};
 use crate::stream::deps::SessionDeps;
@@ -32,7 +31,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::task::Waker;
 
-/// What a consumer wants of every topic that it joins.
+/// The subscription options that a consumer applies to every topic it joins.
 pub(super) struct Wish {
     subscribe: Subscribe,
     start: Option<Position>,
@@ -40,8 +39,10 @@ pub(super) struct Wish {
 }
 
 impl Wish {
+    /// Parses the options of an `OpenConsumer` request.
+    ///
     /// # Errors
-    /// `Invalid`, with what is wrong.
+    /// `Invalid` if a name, the subscription type or a key filter is malformed.
     pub(super) fn parse(request: proto::OpenConsumer) -> Result<Wish, Fault> {
         let subscribe = Subscribe {
             subscription: SubscriptionName::parse(&request.subscription)?,
@@ -64,24 +65,25 @@ impl Wish {
     }
 }
 
-/// A consumer's place at a topic.
+/// A consumer's attachment to one topic.
 pub(super) struct Seat {
     topics: Arc<Topics>,
     topic: ClientHandle,
     subscription: SubscriptionName,
     pub(super) id: ConsumerId,
-    /// By which it was found; one that a consumer has named does not expire while that is there.
+    /// The pattern that matched the topic, or `None` if it was joined by name. A topic joined by
+    /// name does not expire while the consumer is attached.
     pattern: Option<TopicPattern>,
 }
 
 impl Seat {
-    /// Waits beside the topic, which is not loaded any more, until somebody needs it. Tells whether somebody
-    /// does already.
+    /// Registers the consumer as dormant on its unloaded topic, to be woken when the topic is
+    /// needed again. The flag is `true` if it is needed already.
     pub(super) fn rest(&self, consumer: Waker) -> (Rest, bool) {
         self.topics.rest(self.topic.identity().id, consumer, self.pattern.is_none())
     }
 
-    /// Asks for what a settlement touches.
+    /// Prefetches the memory that a settlement accesses into the CPU cache.
     pub(super) fn prefetch(&self) {
         self.topic.lines_of_call().into_iter().for_each(Lines::prefetch);
         Lines::of(self.subscription.as_str()).prefetch();
@@ -96,14 +98,15 @@ impl Seat {
 pub(super) struct Joined {
     pub(super) seat: Seat,
     pub(super) reader: QueueReader,
-    /// Where the subscription stands.
+    /// The subscription's cursor at the time of the join.
     pub(super) cursor: Offset,
 }
 
-/// Attaches a consumer to a topic. A new subscription begins where the consumer wants it, or at `start`.
+/// Attaches a consumer to a topic. A new subscription begins at `start` if given, otherwise at the
+/// position in the consumer's options.
 ///
 /// # Errors
-/// Why it may not receive from there.
+/// The options are invalid, the client is not authorized, or the topic rejects the consumer.
 pub(super) async fn join(
     deps: &Arc<SessionDeps>,
     pass: &Pass,
@@ -121,18 +124,19 @@ pub(super) async fn join(
     let keeps = view.topic(&name).is_none_or(|topic| topic.delivery == Delivery::Reliable);
     let is_elsewhere = view.topic(&name).is_some_and(|topic| topic.owner != deps.catalog.node());
     if keeps && is_elsewhere && start == Some(Position::Earliest) {
-        // The client will join it there by name, and its owner cannot know that it is newer than the pattern.
+        // Create the subscription now. The client will join by name at the owning broker, which
+        // cannot know that the topic is newer than the pattern.
         let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
         view.check_subscription_count(&name, &subscription, deps.catalog.defaults())?;
         let create =
             CreateSubscription { topic: name.clone(), subscription, kind, starts: BTreeMap::new() };
-        // Another consumer may have been first.
+        // Ignore failure: another consumer may have created the subscription first.
         let _ = deps.catalog.commit(create).await;
     }
     let start = match start.or(*wanted) {
         None => None,
         Some(Position::Latest) if !keeps => None,
-        // Who wants all that a pattern names did not ask where to begin in a topic that keeps nothing.
+        // A pattern's start position does not apply to matching topics that store no messages.
         Some(_) if !keeps && pattern.is_some() => None,
         Some(start) => locate(deps, &name, start).await?,
     };
@@ -150,14 +154,15 @@ pub(super) async fn join(
     Ok(Joined { seat: Seat { topics, topic, subscription, id, pattern }, reader, cursor })
 }
 
-/// Where a new subscription begins that is to begin at `position`; `None` where there is no topic yet.
+/// Resolves a start position to an offset within the topic's log. Returns `None` if the topic does
+/// not exist.
 async fn locate(
     deps: &SessionDeps,
     name: &TopicName,
     position: Position,
 ) -> Result<Option<Offset>, Fault> {
     let view = deps.catalog.view();
-    // Without a topic there is nothing to begin with, and attaching says so.
+    // The attach that follows handles a missing topic.
     let Some(topic) = view.topic(name) else { return Ok(None) };
     let log = deps.topics.log_of(name, topic)?;
     let bounds = log.bounds();
@@ -165,11 +170,12 @@ async fn locate(
     Ok(Some(wanted.clamp(bounds.start, bounds.next)))
 }
 
-/// Hands what a client says of messages to their topic.
+/// Passes a client's acks, nacks and lease extensions to their topic. The response goes to the
+/// outbox.
 pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
     let (queue, id) = (request.queue, request.id);
     let Some((consumer, seat)) = outbox.seat(queue) else {
-        // It has left the topic, perhaps without knowing it yet.
+        // The consumer is dormant or has left the topic, which the client may not know yet.
         let stale = claims(request, ConsumerId(0)).0.into_vec();
         let has_left = !outbox.has(queue);
         return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
@@ -192,11 +198,12 @@ pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
         answer.tell(settled);
     };
     let settled = seat.topic.settle_then(seat.subscription.clone(), claims, Box::new(done));
-    // Where the topic is gone the answer was dropped, which answers, too.
+    // If the topic has stopped, the dropped guard has already queued a failure response.
     let _ = settled.await;
 }
 
-/// What a request claims, with the range of each claim.
+/// Converts a `Settle` request into the topic's settlements, with the offset range of each in the
+/// same order.
 fn claims(request: proto::Settle, consumer: ConsumerId) -> (Few<proto::Range>, Vec<Claim>) {
     let (mut ranges, mut claims) = (Few::new(), Vec::with_capacity(request.acks.len()));
     let mut claim = |range: Option<proto::Range>, is_of_one: bool, verdict: Verdict| {
@@ -233,7 +240,7 @@ fn claims(request: proto::Settle, consumer: ConsumerId) -> (Few<proto::Range>, V
     (ranges, claims)
 }
 
-/// Adds what became of the claim of `range`.
+/// Adds the outcome of settling `range` (stale offsets, an extended lease) to the response.
 fn add(settled: &mut proto::Settled, range: proto::Range, outcome: Outcome) {
     for offset in outcome.stale {
         match settled.stale.last_mut() {

@@ -1,11 +1,11 @@
-//! The native wire: `danube.stream.v1`, one session for everything of a client.
+//! The native protocol, `danube.stream.v1`: one streaming session carries all producers and
+//! consumers of a client.
 //!
-//! A session has a task that reads what the client sends and a half that writes what the broker
-//! answers; they share a small state and nothing else. What this leaves to others: every decision
-//! about a message (the topic and the log take them), and the bytes of messages (`danube-wire`).
+//! A session consists of a task that reads the client's frames and a stream that writes the
+//! broker's. They share only the outbox.
 //!
-//! Law: a session holds no more than its windows allow, ends when its client or the broker does, and says
-//! why in words; what becomes of one topic touches nothing else in it.
+//! Invariant: a session's memory is bounded by its flow-control windows, and the failure of one
+//! topic does not affect the session's other topics.
 
 mod adapter;
 mod consumers;
@@ -29,23 +29,24 @@ use tonic::codegen::BoxStream;
 use tonic::codegen::http::request::Parts;
 use tonic::{Status, Streaming};
 
-/// Who serves sessions.
+/// Implements the RPCs of `danube.stream.v1.Stream`.
 #[derive(Clone)]
 pub struct Sessions {
     dispatcher: Dispatcher,
     deps: Arc<SessionDeps>,
 }
 
-/// The server of `danube.stream.v1.Stream`, as a listener or a bench calls it.
+/// Creates the gRPC server for `danube.stream.v1.Stream`.
 pub fn server(dispatcher: Dispatcher, deps: Arc<SessionDeps>) -> Server {
     SessionServer::new(Sessions { dispatcher, deps }, REQUEST_LEN_MAX)
 }
 
-/// What [`server`] makes.
+/// The gRPC server for `danube.stream.v1.Stream`.
 pub type Server = SessionServer<Sessions>;
 
 impl Sessions {
-    /// Admits a call and counts it. Each producer and each topic in it is authorized later, on its own.
+    /// Authenticates a call and counts it in the metrics. Access to each topic is authorized later,
+    /// when it is used.
     fn admit(&self, method: &'static str, request: &Parts) -> Result<Pass, Status> {
         let pass = guard::admit_session(&self.deps.access, request);
         Ok(answer(&self.dispatcher.metrics, "Stream", method, pass)?.into_inner())

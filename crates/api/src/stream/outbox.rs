@@ -1,12 +1,13 @@
-//! The writing half of a session: what is to be told, and to whom it is owed.
+//! The writing half of a session: buffers responses and sends them to the client together with
+//! deliveries.
 //!
-//! Answers come from the thread that writes to the log, from topics and from the reading half, deliveries lie
-//! in the consumers' queues until there is credit; all of it goes out together as soon as the connection takes
-//! it. What this leaves to others: what the answers are, and whose turn it is ([`Turns`]).
+//! Responses come from the log's writer thread, from topics and from the reading half. Deliveries
+//! stay in the consumers' queues until there is credit, and [`Turns`] schedules those queues
+//! fairly.
 //!
-//! Law: whatever is handed on is answered once, with what became of it or a reason; never more is sent than a
-//! client gave credit for, but for one delivery that begins within it; and what waits for a client that does
-//! not read is bounded.
+//! Invariant: every batch or settlement passed to a topic gets exactly one response. Deliveries
+//! exceed the client's credit by at most one message that starts within it. The buffer for a client
+//! that does not read is bounded.
 
 use super::consumers::{Joined, Seat};
 use super::refusal::Refused;
@@ -30,32 +31,34 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
-/// Answers that may wait for a client that does not read, and as many that are on their way; the session is not
-/// read further meanwhile. The messages of one batch can come on top.
+/// Limit on unsent responses, and separately on requests that await a topic's response. At either
+/// limit the session stops reading requests. The refusals of one batch can exceed it.
 const ANSWERS_MAX: usize = 16_384;
-/// Deliveries of one frame.
+/// Maximum number of deliveries in one frame.
 const FRAME_LEN_MAX: u64 = 512;
-/// Bytes after which a frame takes no further delivery.
+/// Size in bytes at which no further delivery is added to a frame.
 const FRAME_BYTES_MAX: u64 = 256 << 10;
 
-/// What waits to be told to the client, and the queues of its consumers.
+/// The state that both halves of a session share: unsent responses and the consumers' delivery
+/// queues.
 #[derive(Default)]
 pub(super) struct Outbox {
     state: Mutex<State>,
-    /// Rings when what waited was taken.
+    /// Notified when the writing half has drained the buffered responses.
     taken: Notify,
-    /// Rings when queues have to go back to their topics.
+    /// Notified when dormant queues need to be reattached to their topics.
     returning: Notify,
 }
 
 #[derive(Default)]
 struct State {
     ready: proto::BrokerFrame,
-    /// Batches and settlements that were handed to a topic and are not answered.
+    /// Number of batches and settlements that were passed to a topic and await its response.
     under_way: usize,
-    /// Producers that are let go once everything of theirs is answered.
+    /// Closing producers, each with its count of pending batches. The close is confirmed when that
+    /// reaches zero.
     closing: Vec<(u32, Arc<AtomicU32>)>,
-    /// Where each open producer publishes to.
+    /// The topic of each open producer, by producer number.
     producers: FastMap<u32, TopicId>,
     consumers: FastMap<u32, Consumer>,
     turns: Turns,
@@ -65,33 +68,33 @@ struct State {
     waker: Option<Waker>,
     end: Option<Result<(), Status>>,
     is_told: bool,
-    /// Its end does not wait for what is under way.
+    /// Whether the session ends without waiting for pending responses.
     is_abandoned: bool,
 }
 
 #[derive(Default)]
 struct Consumer {
-    /// None where what it wants is wrong.
+    /// `None` if the consumer's open request was invalid.
     subscription: Option<SubscriptionName>,
-    /// Settlements that are not answered.
+    /// Number of this consumer's settlements that await a response.
     under_way: usize,
-    /// It leaves once they are.
+    /// Whether to close the consumer as soon as it has no pending settlements.
     is_closing: bool,
 }
 
-/// What a consumer gets from one topic.
+/// The queue of deliveries from one topic to one consumer.
 struct Queue {
     consumer: u32,
     topic: String,
     place: Place,
-    /// Puts the queue into the line.
+    /// Marks this queue as ready in the session's delivery scheduler.
     waker: Waker,
 }
 
-/// Where a queue is.
+/// Whether a delivery queue is attached to a loaded topic or dormant.
 enum Place {
     AtTopic(Arc<Seat>, QueueReader),
-    /// The topic is not loaded, because nothing is to be had from it.
+    /// The topic was unloaded because it had nothing to deliver.
     Resting {
         topic: (TopicId, Option<TopicPattern>),
         _rest: Rest,
@@ -99,14 +102,14 @@ enum Place {
     },
 }
 
-/// A queue that has to go back to its topic, which takes time.
+/// A request to reattach a dormant queue to its topic. The reading half runs it in the background.
 pub(super) struct Return {
     pub(super) queue: u32,
     pub(super) consumer: u32,
     pub(super) topic: (TopicId, Option<TopicPattern>),
 }
 
-/// Tells a session that one of its queues has something.
+/// Wakes a session when one of its queues has deliveries.
 struct Bell {
     outbox: Weak<Outbox>,
     queue: u32,
@@ -132,7 +135,7 @@ impl Outbox {
         changed
     }
 
-    /// Waits until there is room for more answers.
+    /// Waits until the outbox has capacity for more responses. This is the session's backpressure.
     pub(super) async fn room(&self) {
         loop {
             let taken = self.taken.notified();
@@ -143,7 +146,8 @@ impl Outbox {
         }
     }
 
-    /// Ends the session once everything under way is answered. Its consumers are gone at once.
+    /// Detaches the session's consumers now, and ends the session once all pending responses are
+    /// sent.
     pub(super) fn end(&self, status: Option<Status>) {
         let queues = self.tell(|state| {
             state.end = Some(status.map_or(Ok(()), Err));
@@ -152,12 +156,12 @@ impl Outbox {
         drop(queues);
     }
 
-    /// What is under way may never be answered, so that the end is told without it.
+    /// Lets the session end without waiting for pending responses, which may never arrive.
     pub(super) fn abandon(&self) {
         self.tell(|state| state.is_abandoned = true);
     }
 
-    /// Tells of a producer that is attached.
+    /// Registers an attached producer and queues its `ProducerOpened` response.
     pub(super) fn producer_opened(&self, opened: proto::ProducerOpened, topic: TopicId) {
         self.tell(|state| {
             state.producers.insert(opened.producer, topic);
@@ -165,7 +169,8 @@ impl Outbox {
         });
     }
 
-    /// Tells that a producer is let go, once nothing of it is `under_way`.
+    /// Unregisters a producer, and queues `ProducerClosed` once its count of pending batches is
+    /// zero.
     pub(super) fn close_producer(&self, producer: u32, under_way: Arc<AtomicU32>) {
         self.tell(|state| {
             state.producers.remove(&producer);
@@ -174,14 +179,16 @@ impl Outbox {
         });
     }
 
-    /// Tells that messages are not stored, or with `count` 0 that a producer is not opened.
+    /// Queues a response that rejects `count` messages or, if `count` is 0, the request to open the
+    /// producer.
     pub(super) fn refuse(&self, producer: u32, first_sequence: u64, count: u32, refused: Refused) {
         self.tell(|state| {
             state.ready.refusals.push(refusal(producer, first_sequence, count, refused));
         });
     }
 
-    /// Takes a consumer in; `false` if there is one of that number.
+    /// Registers a consumer. Returns `false` if the session already has a consumer with that
+    /// number.
     pub(super) fn open_consumer(
         &self,
         consumer: u32,
@@ -192,7 +199,8 @@ impl Outbox {
         state.turns.open(consumer) && state.consumers.insert(consumer, known).is_none()
     }
 
-    /// A consumer has joined a topic, or may not.
+    /// Queues the result of a consumer's request to join a topic, and on success creates its
+    /// delivery queue.
     pub(super) fn joined(
         self: &Arc<Outbox>,
         consumer: u32,
@@ -205,25 +213,26 @@ impl Outbox {
         });
     }
 
-    /// A consumer has joined all topics that a pattern named when it was asked for.
+    /// Notifies the client that a consumer has joined all topics that matched `pattern` when it
+    /// subscribed.
     pub(super) fn follows(&self, consumer: u32, pattern: &TopicPattern) {
         let topic = pattern.to_string();
         let told = proto::Joined { consumer, topic, ..Default::default() };
         self.tell(|state| state.ready.joined.push(told));
     }
 
-    /// A client has more room for a consumer.
+    /// Adds flow-control credit that the client granted to a consumer.
     pub(super) fn give(&self, credit: proto::Credit) {
         let proto::Credit { consumer, messages, bytes } = credit;
         self.tell(|state| state.turns.give(consumer, messages.into(), bytes));
     }
 
-    /// Whether a queue is there, at its topic or resting.
+    /// Returns whether the session has this delivery queue, attached or dormant.
     pub(super) fn has(&self, queue: u32) -> bool {
         self.state.lock().queues.contains_key(&queue)
     }
 
-    /// Asks for the seats of these queues ahead.
+    /// Prefetches the topic attachments of these queues into the CPU cache.
     pub(super) fn prefetch(&self, queues: impl Iterator<Item = u32> + Clone) {
         let state = self.state.lock();
         let seats = queues.filter_map(|queue| match &state.queues.get(&queue)?.place {
@@ -234,18 +243,20 @@ impl Outbox {
         seats.for_each(|seat| seat.prefetch());
     }
 
-    /// The consumer that a queue belongs to, and its place at the topic.
+    /// Returns a queue's consumer number and topic attachment, or `None` if the queue is unknown or
+    /// dormant.
     pub(super) fn seat(&self, queue: u32) -> Option<(u32, Arc<Seat>)> {
         let state = self.state.lock();
         let known = state.queues.get(&queue)?;
         match &known.place {
             Place::AtTopic(seat, _) => Some((known.consumer, Arc::clone(seat))),
-            // Whoever rests holds no message.
+            // A dormant consumer has no messages in flight.
             Place::Resting { .. } => None,
         }
     }
 
-    /// Waits for queues that have to go back to their topics.
+    /// Waits until dormant queues need to be reattached to their topics, and returns those
+    /// requests.
     pub(super) async fn returns(&self) -> Vec<Return> {
         loop {
             let returning = self.returning.notified();
@@ -257,7 +268,8 @@ impl Outbox {
         }
     }
 
-    /// A queue is at its topic again, or cannot be.
+    /// Completes the reattachment of a dormant queue. On failure, removes the queue and notifies
+    /// the client.
     pub(super) fn returned(self: &Arc<Outbox>, queue: u32, joined: Result<Joined, Refused>) {
         self.tell(|state| match joined {
             Ok(Joined { seat, reader, .. }) => match state.queues.get_mut(&queue) {
@@ -278,12 +290,12 @@ impl Outbox {
         });
     }
 
-    /// Tells what became of a settlement that nobody had to be asked about.
+    /// Queues a settlement response that needs no round trip to the topic.
     pub(super) fn settled(&self, settled: proto::Settled) {
         self.tell(|state| state.settled(settled));
     }
 
-    /// Lets a consumer go, once what it settled is answered.
+    /// Closes a consumer once all its pending settlements have a response.
     pub(super) fn close_consumer(&self, consumer: u32) {
         self.tell(|state| match state.consumers.get_mut(&consumer) {
             Some(known) if known.under_way > 0 => known.is_closing = true,
@@ -307,7 +319,8 @@ impl Serves for Outbox {
     }
 }
 
-/// Has the client hear of deliveries that are taken away; they are no more than it holds.
+/// Registers a callback that reports revoked deliveries to the client as stale. The number of
+/// reports is bounded by the messages that the client has in flight.
 fn tell_revoked(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32) {
     reader.on_revoked(Box::new(move |offset, attempt| {
         let range = proto::Range {
@@ -356,7 +369,7 @@ impl State {
         self.answers() < ANSWERS_MAX && self.under_way < ANSWERS_MAX
     }
 
-    /// Tells of the producers that are let go and have nothing under way any more.
+    /// Queues `ProducerClosed` for each closing producer that has no pending batches left.
     fn close_idle_producers(&mut self) {
         let idle =
             |(_, under_way): &mut (u32, Arc<AtomicU32>)| under_way.load(Ordering::Acquire) == 0;
@@ -365,7 +378,8 @@ impl State {
         self.ready.producers_closed.extend(closed);
     }
 
-    /// Adds an answer, to the one before where both sequences and offsets go on.
+    /// Queues a publish ack, merging it into the previous one if both sequence numbers and offsets
+    /// are contiguous.
     fn acknowledge(&mut self, producer: u32, first_sequence: u64, appended: Appended) {
         let Appended { first, count } = appended;
         if let Some(last) = self.ready.acks.last_mut()
@@ -417,7 +431,7 @@ impl State {
         self.ready.consumers_closed.push(proto::ConsumerClosed { consumer });
     }
 
-    /// Takes what there is credit and room for out of the queues, in turn.
+    /// Takes one frame's deliveries from the ready queues in turn, within each consumer's credit.
     fn deliver(&mut self) -> Vec<Deliveries> {
         let mut out = Vec::new();
         let (mut len, mut bytes) = (0, 0);
@@ -448,7 +462,7 @@ impl State {
         out
     }
 
-    /// Nothing is to be had from a queue's topic, which is not loaded any more.
+    /// Makes a queue dormant after its idle topic was unloaded.
     fn rest(&mut self, queue: u32) {
         self.turns.took(queue, 0, 0, false);
         let Some(known) = self.queues.get_mut(&queue) else { return };
@@ -461,7 +475,7 @@ impl State {
         }
     }
 
-    /// The topic of a queue that rests is needed again, or gone.
+    /// Requests the reattachment of a dormant queue whose topic is needed again or was deleted.
     fn wake(&mut self, queue: u32) {
         self.turns.took(queue, 0, 0, false);
         let Some(known) = self.queues.get_mut(&queue) else { return };
@@ -488,7 +502,7 @@ impl State {
     }
 }
 
-/// What came out of a queue at its turn.
+/// The deliveries taken from one queue in one scheduling turn.
 struct Taken {
     messages: Vec<Delivered>,
     bytes: u64,
@@ -510,7 +524,7 @@ fn take((reader, waker): (&mut QueueReader, &Waker), share: Share, room: u64) ->
     let polled =
         reader.poll_take(&mut task::Context::from_waker(waker), fits, |delivery, behind| {
             if messages.is_empty() {
-                // Room for all, if those behind it are as large; it does not grow by and by.
+                // Allocate once, assuming that the remaining deliveries are as large as the first.
                 let alike = 1 + FRAME_BYTES_MAX / delivery.encoded_len() as u64;
                 let wanted = (1 + behind as u64).min(share.messages).min(alike);
                 messages.reserve_exact(usize::try_from(wanted).unwrap_or_default());
@@ -521,16 +535,17 @@ fn take((reader, waker): (&mut QueueReader, &Waker), share: Share, room: u64) ->
     Taken { messages, bytes, polled, has_more }
 }
 
-/// The writing half of a session.
+/// The writing half of a session: the stream of frames that the broker sends to the client.
 pub struct Frames {
     outbox: Arc<Outbox>,
     reading: AbortHandle,
-    /// It has let others go first since it last told something.
+    /// Whether the stream has yielded to other tasks since it last sent a frame.
     gave_way: bool,
 }
 
 impl Frames {
-    /// Of a session that is read by the task `reading`, which ends with it.
+    /// Creates the writing half of a session. Dropping it aborts the task that reads the session's
+    /// requests.
     pub(super) fn new(outbox: Arc<Outbox>, reading: AbortHandle) -> Frames {
         Frames { outbox, reading, gave_way: false }
     }
@@ -547,7 +562,8 @@ impl futures::Stream for Frames {
             this.outbox.returning.notify_one();
         }
         if !deliveries.is_empty() || state.answers() > 0 {
-            // Answers alone let others go first once: what is answered meanwhile goes with them.
+            // Without deliveries, yield once, so that responses that arrive meanwhile share the
+            // frame.
             this.gave_way = deliveries.is_empty() && !this.gave_way;
             if this.gave_way {
                 cx.waker().wake_by_ref();
@@ -569,16 +585,16 @@ impl futures::Stream for Frames {
 impl Drop for Frames {
     fn drop(&mut self) {
         self.reading.abort();
-        // The consumers are gone, also where something of theirs is still being worked on.
+        // Detach the consumers now, even if some of their requests are still being processed.
         self.outbox.end(None);
     }
 }
 
-/// The answer to one batch. It is given even when the batch gets lost on its way to the log, as
-/// when its topic stops with it in the mailbox.
+/// Guard that queues the response to one published batch when dropped. The client therefore gets a
+/// response even if the batch never reaches the log, for example because its topic stops.
 pub(super) struct PublishAnswer {
     outbox: Arc<Outbox>,
-    /// Batches of its producer that are not answered.
+    /// The producer's count of batches that await a response.
     under_way: Arc<AtomicU32>,
     producer: u32,
     first_sequence: u64,
@@ -587,8 +603,8 @@ pub(super) struct PublishAnswer {
 }
 
 impl PublishAnswer {
-    /// Counts a batch of a producer, from a sequence number on and of so many messages, as under
-    /// way.
+    /// Counts a batch as pending, for both the session and its producer, until the returned guard
+    /// is dropped.
     pub(super) fn owed(
         outbox: &Arc<Outbox>,
         under_way: &Arc<AtomicU32>,
@@ -600,7 +616,7 @@ impl PublishAnswer {
         PublishAnswer { outbox, under_way, producer, first_sequence, count, result: None }
     }
 
-    /// Tells what became of it.
+    /// Queues the batch's ack or refusal for the client.
     pub(super) fn tell(mut self, result: Result<Appended, BatchFault>) {
         self.result = Some(result);
     }
@@ -626,17 +642,18 @@ impl Drop for PublishAnswer {
     }
 }
 
-/// The answer to one settlement. It is given even when the topic fails with it in the mailbox.
+/// Guard that queues the response to one settlement (acks, nacks, lease extensions) when dropped.
+/// The client therefore gets a response even if the topic fails before it processes the settlement.
 pub(super) struct SettleAnswer {
     outbox: Arc<Outbox>,
     consumer: u32,
-    /// Its queue and its number.
+    /// The queue number and the request ID of the settlement.
     of: (u32, u64),
     settled: Option<proto::Settled>,
 }
 
 impl SettleAnswer {
-    /// Counts a settlement of a consumer as under way.
+    /// Counts a consumer's settlement as pending until the returned guard is dropped.
     pub(super) fn owed(outbox: &Arc<Outbox>, consumer: u32, queue: u32, id: u64) -> SettleAnswer {
         let mut state = outbox.state.lock();
         state.under_way += 1;
@@ -647,7 +664,7 @@ impl SettleAnswer {
         SettleAnswer { outbox: Arc::clone(outbox), consumer, of: (queue, id), settled: None }
     }
 
-    /// Tells what became of it.
+    /// Queues the settlement's response for the client.
     pub(super) fn tell(mut self, settled: proto::Settled) {
         self.settled = Some(settled);
     }

@@ -1,18 +1,18 @@
-//! Topics that consumers follow by pattern: those that there are, and those that are made later.
+//! Matches the topic patterns of a session's consumers against existing and newly created topics.
 //!
-//! Topics are numbered as they are made, so each is looked at once for a pattern, however many there are and
-//! however often the catalog changes.
+//! Topic IDs increase with creation, so each pattern examines each topic once, however often the
+//! catalog changes.
 //!
-//! Law: a pattern names a topic once, and of two patterns of a consumer one does. What ends later is the
-//! client's to join again, as if it had been joined by name.
+//! Invariant: a topic is matched at most once per consumer, even if several of its patterns match.
+//! If the consumer later leaves the topic, the client must rejoin it by name.
 
 use danube_catalog::Catalog;
 use danube_core::{Fault, TopicId, TopicName, TopicPattern};
 
-/// Patterns of one session.
+/// Maximum number of topic patterns in one session.
 const PATTERNS_MAX: usize = 1_000;
 
-/// See the module documentation.
+/// The topic patterns that a session's consumers subscribe to.
 #[derive(Default)]
 pub(super) struct Patterns {
     followed: Vec<Followed>,
@@ -21,30 +21,32 @@ pub(super) struct Patterns {
 struct Followed {
     consumer: u32,
     pattern: TopicPattern,
-    /// The first topic that was not looked at.
+    /// ID of the first topic that has not been compared with the pattern yet.
     next: TopicId,
-    /// Topics from here on are newer than the pattern.
+    /// Topics with this ID or a higher one were created after the consumer subscribed to the
+    /// pattern.
     later: TopicId,
-    /// How many of the older ones are being joined.
+    /// Number of unfinished joins of topics that existed when the consumer subscribed.
     joining: usize,
-    /// The client knows that those are joined.
+    /// Whether the client was notified that all initially matching topics are joined.
     is_told: bool,
 }
 
-/// A topic that a consumer is to join.
+/// A topic that matches a consumer's pattern and that the consumer should join.
 pub(super) struct Found {
     pub(super) consumer: u32,
     pub(super) topic: TopicName,
     pub(super) pattern: TopicPattern,
-    /// Of which pattern, if the client waits for that.
+    /// The pattern, if the topic existed at subscription time. The pattern's confirmation then
+    /// waits for this join.
     pub(super) of: Option<TopicPattern>,
 }
 
 impl Patterns {
-    /// Begins to follow a pattern.
+    /// Subscribes a consumer to a topic pattern.
     ///
     /// # Errors
-    /// `Exhausted`: there are too many.
+    /// `Exhausted` if the session has too many patterns.
     pub(super) fn follow(
         &mut self,
         view: &Catalog,
@@ -57,7 +59,8 @@ impl Patterns {
                  `{pattern}`"
             )));
         }
-        // One that is asked for again has lost its topics.
+        // A client repeats a pattern after it has lost the pattern's topics, so match from the
+        // start.
         self.followed.retain(|known| (known.consumer, &known.pattern) != (consumer, &pattern));
         let (next, later) = (TopicId(0), view.next_topic());
         let new = Followed { consumer, pattern, next, later, joining: 0, is_told: false };
@@ -73,7 +76,7 @@ impl Patterns {
         self.followed.is_empty()
     }
 
-    /// The next topic that a pattern names.
+    /// Returns the next topic that matches a pattern and has not been returned for that consumer.
     pub(super) fn next(&mut self, view: &Catalog) -> Option<Found> {
         for at in 0..self.followed.len() {
             let (earlier, rest) = self.followed.split_at_mut(at);
@@ -84,7 +87,7 @@ impl Patterns {
                 let is_known = |other: &Followed| {
                     other.consumer == known.consumer && other.pattern.matches(&base)
                 };
-                // Dead letters wait for a person: whoever wants them says so by name.
+                // Patterns never match dead-letter topics; a consumer must join those by name.
                 if !known.pattern.matches(&base)
                     || topic.is_dead_letter()
                     || earlier.iter().any(is_known)
@@ -102,7 +105,8 @@ impl Patterns {
         None
     }
 
-    /// A topic that a pattern named is joined, or cannot be.
+    /// Records that the join of one of a pattern's initial matches has finished, successfully or
+    /// not.
     pub(super) fn joined(&mut self, consumer: u32, pattern: &TopicPattern) {
         let known = self
             .followed
@@ -113,7 +117,8 @@ impl Patterns {
         }
     }
 
-    /// Patterns whose older topics are all joined by now, each once.
+    /// Returns the patterns whose initial matches have all been joined. Each pattern is returned
+    /// once.
     pub(super) fn complete(&mut self) -> impl Iterator<Item = (u32, &TopicPattern)> {
         let complete = self
             .followed

@@ -1,10 +1,10 @@
-//! The producers of a session: their batches on the way to the log.
+//! The producers of a session: validates published batches, encodes them as log records and passes
+//! them to their topics.
 //!
-//! The messages of a batch are walked, what can never be stored is left out, and the rest goes to the topic
-//! as the log will keep it. What this leaves to others: the answers ([`outbox`](super::outbox)), sequences
-//! (the log), durability.
+//! Invalid messages are rejected individually. The log checks sequence numbers, and the
+//! [`outbox`](super::outbox) sends the responses.
 //!
-//! Law: a batch that is not answered holds its memory, and no more is taken than can be answered.
+//! Invariant: a batch holds its share of the broker's publish memory until it has a result.
 
 use super::outbox::{Outbox, PublishAnswer};
 use super::refusal::Refused;
@@ -38,12 +38,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Messages of one batch. Bounds what the log adds to small messages, too.
+/// Maximum number of messages in one batch. Also bounds the log's per-record overhead for small
+/// messages.
 const MESSAGES_MAX: u32 = 16_384;
-/// Bytes of messages that a producer may have under way, as it is told.
+/// The publish window advertised to a producer: bytes of messages that it may have unacknowledged.
 const WINDOW_BYTES: u64 = 16 << 20;
-/// Runs of sequences of one producer that were refused for good and are remembered, so that what
-/// follows them is known to follow.
+/// Number of permanently rejected sequence ranges remembered per producer, so that the next message
+/// is not treated as out of order.
 const SKIPPED_MAX: usize = RUNS_MAX;
 
 /// A producer that is open in a session.
@@ -52,10 +53,10 @@ pub(super) struct Producer {
     name: ProducerName,
     wrapping: Wrapping,
     origin: Origin,
-    /// Batches that are not answered.
+    /// Number of this producer's batches that await a response.
     under_way: Arc<AtomicU32>,
     skipped: Skipped,
-    /// What a batch touches on its way to the log, and what its answer does.
+    /// The cache lines to prefetch when publishing a batch, and when completing it.
     footprints: (Footprint, Footprint),
 }
 
@@ -65,12 +66,12 @@ impl Producer {
     }
 }
 
-/// Sequences of a producer that were refused for good, in order.
+/// The ranges of a producer's sequence numbers that were permanently rejected, in order.
 #[derive(Default)]
 struct Skipped(VecDeque<Range<u64>>);
 
 impl Skipped {
-    /// The sequence number that the message before `first` had, if that was not refused for good.
+    /// Returns the last sequence number before `first` that was not permanently rejected.
     fn after(&self, first: u64) -> u64 {
         let skipped = self.0.iter().rev().find(|skipped| skipped.end == first);
         skipped.map_or(first, |skipped| skipped.start).saturating_sub(1)
@@ -111,14 +112,16 @@ impl Producers {
         self.open.insert(number, producer);
     }
 
-    /// Lets one go, after what it sent is answered.
+    /// Closes a producer. The client gets the confirmation after the responses to its pending
+    /// batches.
     pub(super) fn close(&mut self, number: u32) {
         let known = self.open.remove(&number);
         let under_way = known.map_or_else(Arc::default, |known| known.under_way);
         self.outbox.close_producer(number, under_way);
     }
 
-    /// Hands the batches of a frame to their topics; the log gets them as one group.
+    /// Passes the batches of a frame to their topics. The log receives them as one group of
+    /// appends.
     pub(super) async fn publish(&mut self, pass: &Pass, batches: Vec<Batch>) {
         let producers = || batches.iter().filter_map(|batch| self.open.get(&batch.producer));
         producers().for_each(|producer| Lines::of(producer).prefetch());
@@ -129,7 +132,7 @@ impl Producers {
         }
     }
 
-    /// Hands a batch to its topic, without the messages that can never be stored.
+    /// Passes the valid messages of a batch to its topic and rejects the others.
     async fn publish_batch(&mut self, pass: &Pass, batch: Batch, appends: &mut Appends) {
         wait(appends, self.outbox.room()).await;
         let Batch { producer: number, first_sequence, messages } = batch;
@@ -160,7 +163,7 @@ impl Producers {
         let memory = Arc::clone(&self.deps.publish_memory);
         let bytes = u32::try_from(batch.byte_len()).unwrap_or(u32::MAX);
         let permit = wait(appends, memory.acquire_many_owned(bytes)).await;
-        // After the wait: the topic's rate limit goes by it.
+        // Read the clock after the wait, because the topic's rate limiter uses this time.
         let arrived = self.deps.clock.elapsed();
         let Ok(permit) = permit else { return };
         let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
@@ -196,8 +199,8 @@ impl Producers {
     }
 }
 
-/// Waits for `ready`. If that takes time, what was handed over before is on its way first: it may be what
-/// is waited for.
+/// Awaits `ready`. If it would block, first submits the buffered appends, because they may hold the
+/// capacity that it waits for.
 async fn wait<T>(appends: &mut Appends, ready: impl Future<Output = T>) -> T {
     let mut ready = pin!(ready);
     if let Some(ready) = ready.as_mut().now_or_never() {
@@ -207,15 +210,15 @@ async fn wait<T>(appends: &mut Appends, ready: impl Future<Output = T>) -> T {
     ready.await
 }
 
-/// Messages of a batch that follow one another, ready for the log.
+/// Valid messages of a batch with consecutive sequence numbers, encoded as log records.
 struct Run {
     first_sequence: u64,
     records: RecordBatchBuilder,
-    /// Those that belong to a recorded trace, by their place in the run.
+    /// The index in this run and the parent span of each message that belongs to a sampled trace.
     traced: Vec<(u64, Parent)>,
 }
 
-/// Messages of a run that want a span.
+/// The messages of a pending append that need a publish span.
 struct Traced {
     deps: Arc<SessionDeps>,
     topic: TopicHandle,
@@ -223,7 +226,7 @@ struct Traced {
 }
 
 impl Traced {
-    /// The run is answered.
+    /// Records a publish span for each traced message once the append has a result.
     fn end(self, arrived: Duration, result: &Result<Appended, BatchFault>) {
         let took = self.deps.clock.elapsed().saturating_sub(arrived);
         for (index, parent) in &self.messages {
@@ -234,7 +237,7 @@ impl Traced {
     }
 }
 
-/// The recorded trace that a message belongs to.
+/// Returns the parent span from a message's trace context, if the trace is sampled.
 fn parent(bytes: &Bytes, checked: &Checked) -> Option<Parent> {
     let text = |range: &Range<usize>| std::str::from_utf8(&bytes[range.clone()]).ok();
     let state = checked.tracestate.as_ref().and_then(text);
@@ -242,7 +245,8 @@ fn parent(bytes: &Bytes, checked: &Checked) -> Option<Parent> {
 }
 
 impl Run {
-    /// Of `producer`, from a sequence number on, for at most `left` messages and bytes of a batch.
+    /// Starts a run at `first_sequence`. `left` is the number of messages and bytes to allocate
+    /// for.
     fn new(producer: &Producer, first_sequence: u64, left: (usize, usize)) -> Run {
         let (count, bytes) = left;
         let bytes = bytes + count * producer.wrapping.record_len_max(0);
@@ -256,10 +260,10 @@ impl Run {
     }
 }
 
-/// Whether the producer may have this batch under way.
+/// Checks a batch's sequence number and message count, and the producer's limit on pending batches.
 fn admit(producer: &Producer, first_sequence: u64, count: u32) -> Result<(), Refused> {
     let topic = &producer.topic.identity().name;
-    // The upper end leaves room to count up.
+    // The upper bound keeps the batch's sequence numbers from overflowing.
     let is_number = (1..u64::MAX - u64::from(MESSAGES_MAX)).contains(&first_sequence);
     if !is_number || count == 0 || count > MESSAGES_MAX {
         let reason = format!(
@@ -279,7 +283,8 @@ fn admit(producer: &Producer, first_sequence: u64, count: u32) -> Result<(), Ref
     Ok(())
 }
 
-/// The messages of a batch as the log will keep them, and those that can never be stored.
+/// Validates and encodes a batch. Returns the runs of valid messages, and the sequence number and
+/// error of each invalid one.
 fn lay_out(
     deps: &SessionDeps,
     producer: &mut Producer,
@@ -288,7 +293,7 @@ fn lay_out(
 ) -> (Few<Run>, Vec<(u64, Fault)>) {
     let topic = &producer.topic;
     let (bytes, count) = (messages.bytes(), messages.count() as usize);
-    // What holds for all of them is asked once.
+    // Look up the topic's limits and schema settings once per batch.
     let rules = BatchRules {
         deps,
         handle: topic,
@@ -323,7 +328,7 @@ fn lay_out(
     (runs, refused)
 }
 
-/// What a message of a batch has to keep to.
+/// Validates the messages of one batch against the topic's size, schema and task rules.
 struct BatchRules<'a> {
     deps: &'a SessionDeps,
     handle: &'a TopicHandle,
@@ -332,7 +337,7 @@ struct BatchRules<'a> {
 }
 
 impl BatchRules<'_> {
-    /// Whether the message at `range` can be stored.
+    /// Checks that the encoded message at `range` may be stored in the topic.
     fn check(&self, bytes: &Bytes, range: Range<usize>) -> Result<Checked, Fault> {
         let BatchRules { deps, handle, len_max, gate } = self;
         let topic = &handle.identity().name;
@@ -363,10 +368,11 @@ fn wanted(version: Option<&proto::schema_reference::Version>) -> Wanted {
     }
 }
 
-/// Attaches a producer; what to answer goes with it.
+/// Attaches a producer to its topic, creating the topic if needed. Returns it with the response for
+/// the client.
 ///
 /// # Errors
-/// Why it may not publish.
+/// The request is invalid or not authorized, or the topic or its schema rejects the producer.
 pub(super) async fn open(
     deps: &Arc<SessionDeps>,
     pass: &Pass,
@@ -375,7 +381,7 @@ pub(super) async fn open(
     let topic = TopicName::parse(&request.topic)?;
     pass.allow(&deps.access, Permission::Produce, &topic)?;
     let name = ProducerName::parse(&request.producer_name)?;
-    // Before the topic is made, so that a refused producer leaves nothing behind.
+    // Resolve the schema first, so that a rejected producer does not create the topic.
     let choice = match &request.schema {
         Some(reference) => {
             let wanted = wanted(reference.version.as_ref());
@@ -402,7 +408,7 @@ pub(super) async fn open(
         is_volatile: handle.identity().delivery == Delivery::NonReliable,
         warning: deps.catalog.view().warning(&topic),
     };
-    // Where others may publish too, the client opens the producer again once the topic was unloaded.
+    // A shared producer does not keep the topic loaded; the client reopens it after an unload.
     let stay = match mode {
         AccessMode::Exclusive => Stay::Place,
         AccessMode::Shared => Stay::Publish,

@@ -1,16 +1,16 @@
-//! What a client of the native wire is told when something was not done.
+//! Converts errors into the refusals that the native protocol sends to clients.
 
 use danube_broker_topics::topic::BatchFault;
 use danube_core::sequence::SequenceRefusal;
 use danube_core::{Fault, FaultKind};
 use danube_wire::proto::stream::Refusal;
 
-/// Pause before another try where the cause passes by itself, in milliseconds.
+/// Retry delay suggested to a client when the broker is overloaded, in milliseconds.
 const BUSY_MS: u64 = 100;
-/// The same where something has to be mended, or to come back.
+/// Retry delay suggested to a client when a resource is temporarily unavailable, in milliseconds.
 const RETRY_MS: u64 = 500;
 
-/// Why, in words, and when to come back.
+/// A rejected request: the refusal code, a readable reason and the suggested retry delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refused {
     pub(super) refusal: Refusal,

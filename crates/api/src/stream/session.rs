@@ -1,10 +1,10 @@
-//! The reading half of a session: what the client says, handed to whoever does it.
+//! The reading half of a session: dispatches the client's frames to producers and consumers.
 //!
-//! What takes time (opening a producer, joining a topic) is done beside, so that nobody waits for somebody
-//! else's topic. What this leaves to others: producers, consumers, and all answers.
+//! Opening a producer and joining a topic run as background tasks, so that a slow topic does not
+//! block the others.
 //!
-//! Law: frames are taken in their order, no more is read than can be answered, and whoever breaks the contract
-//! ends nothing but this session.
+//! Invariant: frames are processed in order, reading pauses while the outbox is full, and a
+//! protocol violation ends only this session.
 
 use super::consumers::{self, Joined, Wish};
 use super::outbox::{Frames, Outbox, Return};
@@ -26,13 +26,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-/// Producers that one session may have open, and consumers.
+/// Maximum number of open producers in one session, and separately of open consumers.
 pub(super) const MEMBERS_MAX: usize = 100_000;
-/// Openings and joinings that are worked on at a time; the session is not read further meanwhile.
+/// Maximum number of concurrent open and join tasks in a session. At the limit the session stops
+/// reading requests.
 const BESIDE_MAX: usize = 256;
-/// As many of them may be topics that patterns name, so that what is asked for by name gets on.
+/// Pattern matches are joined only while fewer background tasks than this run, which leaves
+/// capacity for joins by name.
 const FOUND_MAX: usize = 128;
-/// Error text for the streams that a stop ends.
+/// Error text for streams that end because the broker is shutting down.
 pub(super) const STOPPING: &str = "the broker is stopping; connect again";
 
 /// The source of a session's frames.
@@ -52,7 +54,8 @@ impl Incoming {
     }
 }
 
-/// Starts to serve a session; what the broker says is its other half.
+/// Spawns the task that reads a session's requests, and returns the stream of frames for the
+/// client.
 pub(super) fn serve(
     deps: Arc<SessionDeps>,
     pass: Pass,
@@ -83,7 +86,8 @@ pub(super) fn serve(
                             () = stopping.cancelled() => {
                                 Some(Status::unavailable(STOPPING))
                             }
-                            // What it has sent is never answered, so it would not look for its topics elsewhere.
+                            // A stalled broker never responds to pending requests. End the session
+                            // so that the client looks its topics up again.
                 () = node.availability.next_stall() => {
         outbox.abandon();
         Some(Status::unavailable(STALLED))
@@ -95,7 +99,8 @@ pub(super) fn serve(
     Frames::new(outbox, reading.abort_handle())
 }
 
-/// What was done beside.
+/// The result of a session's background task: opening a producer, joining a topic or reattaching a
+/// queue.
 enum Done {
     Opened {
         number: u32,
@@ -104,7 +109,7 @@ enum Done {
     Joined {
         consumer: u32,
         topic: String,
-        /// The pattern that named it, if that waits for it.
+        /// The pattern that matched the topic, if the pattern's confirmation waits for this join.
         of: Option<TopicPattern>,
         joined: Result<Joined, Refused>,
     },
@@ -119,25 +124,25 @@ struct Reader {
     pass: Arc<Pass>,
     outbox: Arc<Outbox>,
     producers: Producers,
-    /// What each open consumer wants, or what is wrong with that.
+    /// The parsed options of each open consumer, or the error from parsing them.
     consumers: HashMap<u32, Arc<Result<Wish, Fault>>>,
     patterns: Patterns,
-    /// Tells when topics were made.
+    /// Changes when a topic is created.
     made: watch::Receiver<TopicId>,
     beside: JoinSet<Done>,
 }
 
 impl Reader {
-    /// Reads until the client ends the session.
+    /// Processes frames until the client ends the session.
     ///
     /// # Errors
-    /// What the client is told that broke the stream, or the contract.
+    /// The status to send to the client after a transport error or a protocol violation.
     async fn run(mut self, mut incoming: Incoming) -> Result<(), Status> {
         loop {
             self.join_found();
             tokio::select! {
                 biased;
-                // One that panicked has said so in the log; its client times out.
+                // A task that panicked has been logged; the client's request times out.
                 Some(done) = self.beside.join_next() => done.into_iter().for_each(|done| self.done(done)),
                 returns = self.outbox.returns() => returns.into_iter().for_each(|queue| self.bring_back(queue)),
                 Ok(()) = self.made.changed(), if !self.patterns.is_empty() => {}
@@ -186,7 +191,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Starts something beside, when there is room for it.
+    /// Spawns a background task, first waiting for one to finish if the session is at its limit.
     async fn start(&mut self, work: impl Future<Output = Done> + Send + 'static) {
         while self.beside.len() >= BESIDE_MAX
             && let Some(done) = self.beside.join_next().await
@@ -214,7 +219,7 @@ impl Reader {
         }
     }
 
-    /// Brings a queue that rested back to its topic.
+    /// Starts reattaching a dormant queue to its topic.
     fn bring_back(&mut self, Return { queue, consumer, topic: (id, pattern) }: Return) {
         let view = self.deps.catalog.view();
         let known = view.topic_by_id(id).map(|(name, _)| name.to_string());
@@ -224,7 +229,7 @@ impl Reader {
         };
         let (deps, wish) = (Arc::clone(&self.deps), Arc::clone(wish));
         let pass = Arc::clone(&self.pass);
-        // As many as the session has queues, which it has joined before.
+        // Not subject to the task limit: the number of queues in the session bounds these tasks.
         self.beside.spawn(async move {
             let joined = consumers::join(&deps, &pass, (&topic, pattern), &wish, None).await;
             Done::Returned { queue, joined: joined.map_err(Refused::from) }
@@ -286,7 +291,8 @@ impl Reader {
         self.start(joining).await;
     }
 
-    /// Begins to join topics that patterns name, as many as there is room for.
+    /// Starts joining topics that match the consumers' patterns, up to the limit on background
+    /// tasks.
     fn join_found(&mut self) {
         if self.patterns.is_empty() {
             return;
@@ -296,12 +302,13 @@ impl Reader {
             && let Some(Found { consumer, topic, pattern, of }) = self.patterns.next(&view)
         {
             let Some(wish) = self.consumers.get(&consumer) else { continue };
-            // A pattern names what its client may consume, and says nothing of the rest.
+            // Silently skip matches that the client is not authorized to consume.
             if !self.pass.may(&self.deps.access, Permission::Consume, &topic) {
                 of.into_iter().for_each(|pattern| self.patterns.joined(consumer, &pattern));
                 continue;
             }
-            // Nothing is missed of a topic that was made after somebody asked for it.
+            // Read a topic that is newer than the pattern from its start, so that no message is
+            // missed.
             let start = of.is_none().then_some(Position::Earliest);
             let found = (consumer, topic.to_string(), of);
             let client = (&self.deps, &self.pass);
