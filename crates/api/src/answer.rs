@@ -1,5 +1,5 @@
-//! How a call of any service is answered: one function per method, and one place where a refusal
-//! becomes a status and every answered call is counted.
+//! Macros that define gRPC methods with routing, authorization and metrics. Every [`Fault`] becomes
+//! a gRPC status here.
 
 use danube_broker_access::AccessControl;
 use danube_broker_cluster::gateway::Gateway;
@@ -17,7 +17,7 @@ pub struct Dispatcher {
     pub metrics: Arc<Metrics>,
 }
 
-/// Counts a call and turns its refusal into a status.
+/// Counts an RPC in the metrics and converts its error, if any, into a gRPC status.
 pub(crate) fn answer<T>(
     metrics: &Metrics,
     service: &'static str,
@@ -38,9 +38,9 @@ pub(crate) fn answer<T>(
     }
 }
 
-/// One method of a tonic service: its name, the function that answers it, its messages. It is let in
-/// as the table of calls has it, or not compiled; and answered by whoever serves the topic that it is about. It is
-/// written as `async_trait` would expand it, since that cannot see into a macro.
+/// Defines a unary method of a tonic service from its name, handler and message types. The call is
+/// routed to the broker that owns its topic and is authorized there. A method without an entry in
+/// the access table does not compile.
 macro_rules! unary {
     // The handler takes only the field `$part` of the service's dependencies.
     ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
@@ -62,7 +62,8 @@ macro_rules! unary {
 }
 pub(crate) use unary;
 
-/// As [`unary`], for a call whose caller matters: for a history, or for what the answer may say.
+/// Like [`unary`], but also passes the caller's identity to the handler, for auditing or for
+/// filtering the response.
 macro_rules! attributed {
     // The handler takes only the field `$part` of the service's dependencies.
     ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
@@ -84,8 +85,8 @@ macro_rules! attributed {
 }
 pub(crate) use attributed;
 
-/// As [`attributed`], for a call about all topics: each broker answers for those that it serves, after the request is
-/// changed by the one function, and the other makes one answer of theirs.
+/// Like [`attributed`], for an RPC that covers all topics. `$widen` adjusts the request, each
+/// broker responds for the topics that it owns, and `$merge` combines the responses.
 macro_rules! gathered {
     ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty, $widen:expr, $merge:expr) => {
         crate::answer::method!($method, $request => $reply, |this, request| Box::pin(async move {
@@ -104,8 +105,11 @@ macro_rules! gathered {
 }
 pub(crate) use gathered;
 
-/// The method itself, of the service that is `This` where it stands. Its body is a function of its own: the compiler proves
-/// for each set of bounds anew that everything in a broker may go to another thread, and this one has none.
+/// Defines a method of the service that is aliased as `This` at the call site, in the form that
+/// `async_trait` expands to, because that attribute cannot see into macros.
+///
+/// The body is a separate function without lifetime bounds, because the compiler repeats its costly
+/// `Send` check for each distinct set of bounds.
 macro_rules! method {
     ($method:ident, $request:ty => $reply:ty, |$this:ident, $given:ident| $body:expr) => {
         fn $method<'a, 'b>(
@@ -128,7 +132,7 @@ macro_rules! method {
 }
 pub(crate) use method;
 
-/// Has a call answered by whoever serves its topic.
+/// Handles an RPC locally, or forwards it to the broker that owns its topic.
 macro_rules! routed {
     ($this:ident, $service:literal, $method:ident, $given:ident, |$admitted:ident, $request:ident| $call:expr) => {{
         const ACCESS: danube_catalog::access::Access =
@@ -145,7 +149,7 @@ macro_rules! routed {
 }
 pub(crate) use routed;
 
-/// Lets a call in, and has it answered here.
+/// Authorizes an RPC, runs its handler on this broker and counts the result.
 macro_rules! admitted {
     ($this:ident, $service:literal, $method:ident, $request:ident, |$admitted:ident| $call:expr) => {
         Box::pin(async move {

@@ -1,9 +1,8 @@
-//! HTTP for probes and Prometheus: `/healthz`, `/readyz`, `/metrics`.
+//! HTTP endpoints for probes and Prometheus: `/healthz`, `/readyz` and `/metrics`.
 //!
-//! Alive means that the process answers; ready means that it serves clients and can write its log. Probes have
-//! no token; Prometheus can have one, and names of topics are not for everybody.
-//!
-//! Law: nothing here changes anything that is kept, and nothing here waits for a topic or a disk.
+//! A broker is live if the process responds, and ready if it serves clients and can write its log.
+//! Probes need no token; `/metrics` can require one because it reveals topic names. No handler
+//! changes stored data or waits for a topic or the disk.
 
 use crate::status::BrokerStatus;
 use axum::Router;
@@ -18,7 +17,7 @@ use danube_catalog::access;
 use danube_core::FaultKind;
 use std::sync::Arc;
 
-/// Content type of what `/metrics` answers.
+/// Content type of the `/metrics` response.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Clone)]
@@ -57,7 +56,7 @@ async fn metrics(State(deps): State<HttpDeps>, request: Request) -> Response {
             return (status, ask, format!("{}\n", fault.message)).into_response();
         }
     }
-    // Asked so that a disk that works again is found out.
+    // Called for its side effect: it probes a failing disk, so that recovery is detected.
     deps.status.log_failing();
     ([(header::CONTENT_TYPE, OPEN_METRICS)], deps.status.scrape()).into_response()
 }

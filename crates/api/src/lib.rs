@@ -3,7 +3,7 @@
 //! A handler parses its request, calls the part of the broker that decides, and builds the response.
 //! Each group of services lists the parts that it uses in its `deps` module.
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod admin;

@@ -11,7 +11,7 @@ use danube_wire::proto::danube_schema as proto;
 use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistry;
 use std::sync::Arc;
 
-/// The schema registry's service.
+/// Implements the gRPC service `danube_schema.SchemaRegistry`.
 #[derive(Clone)]
 pub struct Registry {
     dispatcher: Dispatcher,
@@ -24,7 +24,7 @@ impl Registry {
     }
 }
 
-/// Whose methods these are, for the macros.
+/// The service type that the method macros refer to.
 type This = Registry;
 
 impl SchemaRegistry for Registry {

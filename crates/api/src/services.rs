@@ -21,7 +21,7 @@ const STANDARD: [&str; 3] = [
     v1alpha::server_reflection_server::SERVICE_NAME,
 ];
 
-/// Services and their names.
+/// The gRPC routes of one listener, with the service names that health checks and reflection list.
 #[derive(Clone, Default)]
 pub struct Services {
     routes: Routes,

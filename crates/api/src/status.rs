@@ -29,7 +29,8 @@ pub struct BrokerStatus {
 }
 
 impl BrokerStatus {
-    /// Has the metrics keep their last hour, for as long as there is a broker.
+    /// Spawns a task that samples the metrics periodically, to keep one hour of history. It ends
+    /// when the broker is dropped.
     pub fn start_keeping_figures(self: &Arc<Self>) {
         self.metrics.keep(self.figures(), self.clock.elapsed(), Clock::wall());
         let status = Arc::downgrade(self);
@@ -37,7 +38,7 @@ impl BrokerStatus {
             loop {
                 tokio::time::sleep(HISTORY_PAUSE).await;
                 let Some(status) = status.upgrade() else { return };
-                // With many topics loaded this takes a while, in which nobody is to wait.
+                // Sampling is slow with many loaded topics, so keep it off the async workers.
                 let keep = move || {
                     status.metrics.keep(status.figures(), status.clock.elapsed(), Clock::wall());
                 };
@@ -49,17 +50,17 @@ impl BrokerStatus {
         });
     }
 
-    /// Why nothing can be written to the log, if that is so. Each question also has somebody try
-    /// whether it is over.
+    /// Returns the reason if writes to the log are failing. In that case it also starts a
+    /// background probe to detect recovery.
     pub(crate) fn log_failing(self: &Arc<Self>) -> Option<String> {
         let Failing { since, why } = self.store.failing()?;
         let status = Arc::clone(self);
-        // Nobody waits for it: the disk may take for ever.
+        // Do not await the probe: a failing disk can block indefinitely.
         drop(tokio::task::spawn_blocking(move || status.store.probe()));
         Some(format!("nothing can be written since {}: {why}", Rfc3339(since)))
     }
 
-    /// How the broker as a whole stands.
+    /// Collects the current broker-wide statistics.
     fn figures(&self) -> Figures {
         let tls = self.tls.as_ref();
         let days = |expires: WallMs| (expires.0 as f64 - Clock::wall().0 as f64) / 86_400_000.0;
@@ -79,12 +80,13 @@ impl BrokerStatus {
         }
     }
 
-    /// Everything counted, as OpenMetrics text.
+    /// Renders all metrics as OpenMetrics text.
     pub fn scrape(&self) -> String {
         self.metrics.render(self.figures(), self.clock.elapsed(), Clock::wall())
     }
 
-    /// The series that `selectors` name, as they stand at `now` and as they were since `since`.
+    /// Returns the current value of each metric series that `selectors` match, with its samples
+    /// since `since`.
     pub(crate) fn history(&self, selectors: &[Selector], now: WallMs, since: WallMs) -> Vec<Told> {
         self.metrics.tell((self.figures(), self.clock.elapsed(), now), selectors, since)
     }
@@ -95,7 +97,8 @@ impl BrokerStatus {
             return Some("stopping".to_owned());
         }
         let cut_off = || self.availability.why_presumed_dead().map(str::to_owned);
-        // Alone it serves what there is; in a cluster it would send calls to owners of the past.
+        // With a failed catalog, a standalone broker can keep serving, but a cluster member would
+        // forward calls to former topic owners.
         let stale = || {
             self.catalog
                 .meta()

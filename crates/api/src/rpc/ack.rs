@@ -1,7 +1,7 @@
-//! `ConsumerService/Ack`: a message is done.
+//! `ConsumerService/Ack`: acknowledges a message.
 //!
-//! The answer comes once the ack is as durable as a publish of the topic. An ack for a message
-//! that is settled already, or is not known, is fine and changes nothing.
+//! The response is sent once the ack is as durable as a publish to the topic. Acknowledging an
+//! unknown or already settled message succeeds and has no effect.
 
 use super::Settled;
 use crate::rpc::deps::RpcDeps;

@@ -1,4 +1,4 @@
-//! `ConsumerService/CancelTaskTree`: [`crate::tasks::cancel`] in the official words.
+//! `ConsumerService/CancelTaskTree`: exposes [`crate::tasks::cancel`] through the compatible API.
 
 use crate::rpc::deps::RpcDeps;
 use crate::tasks::cancel;

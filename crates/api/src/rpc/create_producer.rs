@@ -1,9 +1,8 @@
-//! `ProducerService/CreateProducer`: attach a producer, creating the topic for its first one.
+//! `ProducerService/CreateProducer`: attaches a producer, creating the topic if it does not exist.
 //!
-//! The stored delivery strategy wins over the one asked for: clients ask for `NonReliable` when
-//! nobody told them otherwise, and must still be able to publish to a durable topic. A schema
-//! reference is checked before anything is made, and its subject becomes the topic's where the topic
-//! has none.
+//! An existing topic's delivery strategy overrides the requested one, because clients request
+//! `NonReliable` by default and must still be able to publish to a durable topic. If the topic has
+//! no schema subject, it adopts the producer's.
 
 use super::spread;
 use crate::rpc::deps::RpcDeps;
@@ -22,7 +21,7 @@ pub(super) async fn call(
 ) -> Result<proto::ProducerResponse, Fault> {
     let topic = TopicName::parse(&request.topic_name)?;
     let name = super::producer_name(&request.producer_name)?;
-    // Before the topic is made, so that a refused producer leaves nothing behind.
+    // Resolve the schema first, so that a rejected producer does not create the topic.
     let choice = match &request.schema_ref {
         Some(wish) => Some(schema::choose(
             &deps.schemas,

@@ -1,7 +1,7 @@
-//! `ConsumerService/ExtendVisibility`: a consumer needs more time.
+//! `ConsumerService/ExtendVisibility`: extends a consumer's lease on a message.
 //!
-//! This wire names no delivery. So a holder that has lost its message to another is known by its connection: that has
-//! consumers, and the new holder is none of them.
+//! The compatible API does not identify delivery attempts. A caller is treated as having lost the
+//! lease if its connection has consumers and the current lease holder is not one of them.
 
 use super::Settled;
 use crate::rpc::deps::RpcDeps;

@@ -1,7 +1,8 @@
-//! `HealthCheck/HealthCheck`: may a producer or consumer stay as it is?
+//! `HealthCheck/HealthCheck`: reports whether a producer or consumer is still attached.
 //!
-//! "Close" is said once, to those whose topic was deleted or unloaded; it makes a client look up
-//! and attach again. After that an id that nobody knows is "not found", which ends the check.
+//! After its topic is deleted or unloaded, a client receives `Close` once, which makes it look the
+//! topic up and attach again. Later checks of an unknown ID return `NOT_FOUND`, which stops the
+//! client's checks.
 
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
@@ -29,7 +30,7 @@ pub(super) async fn call(
         ClientType::Producer => {
             let producer = ProducerId(request.id);
             topic(deps, producer.topic(), request.id).await?.producer_health(producer).await?;
-            // It may have come back over another connection.
+            // The producer may have reconnected on a different connection.
             caller.peer.iter().for_each(|peer| peer.publishes_as(producer));
         }
     }

@@ -1,6 +1,6 @@
-//! `StorageService/ListSegmentDescriptors`: what of a topic lies in shared storage.
+//! `StorageService/ListSegmentDescriptors`: lists a topic's segments in shared storage.
 //!
-//! In standalone mode nothing is exported, so the list of a known topic is truly empty.
+//! The broker exports no per-topic segments, so the list is empty for every existing topic.
 
 use crate::rpc::deps::RpcDeps;
 use danube_core::{Fault, TopicName};

@@ -1,10 +1,8 @@
-//! The compatible wire: one file per call, and here the services that tie them to tonic.
+//! The compatible API: the gRPC services that the upstream Danube project's clients use, with one
+//! file per RPC.
 //!
-//! A call's file translates: names are parsed, the topic is asked, the answer is put into the
-//! message that the official clients expect. What it leaves to others: every decision.
-//!
-//! Law: a refusal is a [`Fault`] until this file turns it into a status, in one place, and every
-//! answered call is counted.
+//! A handler parses the request, calls the topic and builds the response. It returns errors as a
+//! [`Fault`], which the method macros convert into a gRPC status.
 
 mod ack;
 mod cancel_task_tree;
@@ -40,7 +38,7 @@ pub use deps::RpcDeps;
 use std::sync::Arc;
 use tonic::Response;
 
-/// All services of the package `danube`.
+/// Implements all gRPC services of the protobuf package `danube`.
 #[derive(Clone)]
 pub struct Rpc {
     dispatcher: Dispatcher,
@@ -53,7 +51,7 @@ impl Rpc {
     }
 }
 
-/// Whose methods these are, for the macros.
+/// The service type that the method macros refer to.
 type This = Rpc;
 
 impl ProducerService for Rpc {
@@ -75,7 +73,7 @@ impl ConsumerService for Rpc {
             receive_messages::call(&this.deps, caller, request.into_inner())
         });
         opened.await.map(|stream| stream.map(Messages::Here)).map_err(|mut status| {
-            // Whoever handed it on waits until it is back.
+            // Mark the error so that the forwarding broker waits for this broker to come back.
             if was_handed_on && this.deps.stopping.is_cancelled() {
                 not_here(status.metadata_mut());
             }
@@ -113,7 +111,7 @@ impl StorageService for Rpc {
     );
 }
 
-/// What an ack, a nack or an extension is about.
+/// The message and subscription that an ack, a nack or a lease extension refers to.
 struct Settled {
     topic: TopicName,
     subscription: SubscriptionName,
@@ -121,7 +119,8 @@ struct Settled {
 }
 
 impl Settled {
-    /// Tells the topic; answers how long the caller holds the message from now on, in milliseconds, if it has got more time.
+    /// Applies an ack, nack or extension at the topic. Returns the remaining lease in milliseconds
+    /// if it was extended.
     async fn claim(
         self,
         deps: &RpcDeps,

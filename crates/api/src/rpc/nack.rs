@@ -1,4 +1,5 @@
-//! `ConsumerService/Nack`: a message could not be handled and shall come again, or be poison.
+//! `ConsumerService/Nack`: rejects a message, so that it is redelivered or handled as a poison
+//! message.
 
 use super::Settled;
 use crate::rpc::deps::RpcDeps;

@@ -1,9 +1,9 @@
-//! `ConsumerService/ReceiveMessages`: open a consumer's stream.
+//! `ConsumerService/ReceiveMessages`: opens a consumer's message stream.
 //!
-//! The headers go out at once, before any message exists, because one client holds a lock until
-//! it sees them. An id that no topic knows is answered after a pause, before any headers, with
-//! "unavailable": that is the one answer on which every official client subscribes again instead
-//! of giving up or spinning.
+//! Response headers are sent immediately, because one upstream client holds a lock until it
+//! receives them. An unknown consumer ID gets `UNAVAILABLE` after a delay and before any headers.
+//! That is the only response on which every upstream client resubscribes instead of giving up or
+//! spinning.
 
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
@@ -16,7 +16,8 @@ use futures::FutureExt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Pause before an unknown id is refused, so that a client that asks in a loop does not spin.
+/// Delay before rejecting an unknown consumer ID, so that a client that retries in a loop does not
+/// spin.
 const UNKNOWN_ID_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) async fn call(

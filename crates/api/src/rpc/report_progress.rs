@@ -1,4 +1,5 @@
-//! `ConsumerService/ReportProgress`: an extension, with a checkpoint that is as durable as the message.
+//! `ConsumerService/ReportProgress`: extends a message's lease and stores a progress checkpoint as
+//! durably as the message.
 
 use super::Settled;
 use crate::rpc::deps::RpcDeps;

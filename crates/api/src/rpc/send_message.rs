@@ -1,8 +1,8 @@
-//! `ProducerService/SendMessage`: publish one message.
+//! `ProducerService/SendMessage`: publishes one message.
 //!
-//! A producer id that the topic does not know belongs to a producer from before a restart; the
-//! message itself says who that was, so it is attached again and nobody notices. The answer
-//! echoes the request id, which is what the clients return to their callers.
+//! A producer that the topic has forgotten in a restart is reattached transparently, using the
+//! producer name in the message. The response echoes the request ID, which clients return to their
+//! callers.
 
 use super::spread;
 use crate::rpc::deps::RpcDeps;
@@ -46,7 +46,8 @@ pub(super) async fn call(
     Ok(proto::MessageResponse { request_id })
 }
 
-/// The recorded trace that a message belongs to.
+/// Returns the parent span from a message's trace context, if tracing is on and the trace is
+/// sampled.
 fn parent(deps: &RpcDeps, request: &proto::StreamMessage) -> Option<Parent> {
     if !deps.traces.is_on() {
         return None;

@@ -1,20 +1,19 @@
-//! Producers that name a topic with partitions, and none of them: clients that are not told of partitions
-//! take the topic for a plain one.
+//! Broker-side partitioning, for producers that address a partitioned topic by its base name.
 //!
-//! Each message goes to the partition of its key, as if the client knew, and one without a key to the one
-//! whose turn it is.
-//!
-//! Law: such a producer is attached under its name to each partition; its id is that of the first, whose
-//! health speaks for all.
+//! A message with a routing key goes to the partition that a partition-aware client would choose.
+//! Other messages are distributed round-robin. The producer attaches to each partition under the
+//! same name; its ID and health check are those of the first partition.
 
 use danube_catalog::Catalog;
 use danube_core::ids::partition_of;
 use danube_core::{Fault, ProducerId, ProducerName, TopicName};
 
-/// Where a producer that names `topic` attaches, and whether that is but the first partition of it.
+/// Returns the topic that a producer attaches to: the first partition of `topic`, or `topic` itself
+/// if it has none.
 ///
 /// # Errors
-/// `Precondition` for an exclusive one, which could keep nobody out of the others.
+/// `Precondition` for an exclusive producer on a partitioned topic, because it would hold only one
+/// partition.
 pub(super) fn attach(
     view: &Catalog,
     topic: &TopicName,
@@ -31,7 +30,8 @@ pub(super) fn attach(
     }
 }
 
-/// Where a message to `topic` goes, and which producer it is of there.
+/// Returns the partition that receives a message sent to `topic`, and the producer's ID on that
+/// partition.
 pub(super) fn route(
     view: &Catalog,
     topic: &TopicName,
@@ -44,7 +44,7 @@ pub(super) fn route(
     }
     let partitions = view.partitions(topic);
     let first = partitions.first().and_then(|first| view.topic(first));
-    // Another one is of an earlier topic of that name, and is told so there.
+    // A mismatched ID belongs to an earlier topic with this name. The first partition rejects it.
     if first.is_none_or(|first| ProducerId::derive(first.id, name.as_str()) != producer) {
         return partitions.into_iter().next().map_or(unchanged, |first| (first, producer));
     }

@@ -1,7 +1,7 @@
-//! `ConsumerService/Subscribe`: attach a consumer to a subscription, creating it if it is new.
+//! `ConsumerService/Subscribe`: attaches a consumer to a subscription, creating the subscription if
+//! needed.
 //!
-//! A subscription that this call makes starts after what was published before, unless that is still to be
-//! handled by somebody.
+//! A new subscription skips earlier messages, unless they are still waiting to be consumed.
 
 use crate::rpc::deps::RpcDeps;
 use danube_broker_topics::topic::Subscribe;

@@ -1,5 +1,8 @@
-//! `Discovery/TopicLookup`: where a topic is served: for official clients here, whoever serves it, because most of them never
-//! leave the address that they first dialled. A native client says that it goes there, and is told where that is.
+//! `Discovery/TopicLookup`: returns the broker that a client should use for a topic.
+//!
+//! Native clients are redirected to the topic's owner. Upstream clients are directed to this
+//! broker, which forwards their calls, because most of them never leave the address that they first
+//! connected to.
 
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
@@ -13,9 +16,9 @@ use std::sync::Arc;
 use tonic::Response;
 use tonic::metadata::MetadataValue;
 
-/// Brokers that an answer names.
+/// Maximum number of broker URLs listed in the metadata of a lookup response.
 const NAMED_MAX: usize = 8;
-/// What a call of those who ask is for.
+/// The gRPC path that a native client calls after the lookup, used to resolve the topic's route.
 const PATH: &str = "/danube.stream.v1.Stream/Session";
 
 pub(super) async fn call(
@@ -43,7 +46,8 @@ pub(super) async fn call(
         )));
     }
     if !caller.is_native {
-        // Who came by a load balancer stays with it, and so outlives this broker.
+        // Return the address that the client dialled, so that a client behind a load balancer keeps
+        // using it and survives the loss of this broker.
         let stays = deps.catalog.in_cluster() && deps.proxy_url.clone().is_none();
         let dialled = caller.peer.as_ref().and_then(Peer::dialled).filter(|_| stays);
         return Ok(
@@ -53,7 +57,8 @@ pub(super) async fn call(
     match Place::of(&deps.gateway, &view, &topic, PATH) {
         Place::Here => Ok(here()),
         Place::There(owner, url) => {
-            // Its catalog may be old; the client asks another broker.
+            // A broker that may have been declared dead may have a stale catalog; make the client
+            // retry elsewhere.
             deps.availability.why_presumed_dead().map_or(Ok(()), |why| Err(Fault::retry(why)))?;
             let proxy = view.broker(owner).and_then(|owner| owner.at.proxy.clone());
             Ok(answer(LookupType::Redirect, url, proxy))
@@ -62,7 +67,8 @@ pub(super) async fn call(
     }
 }
 
-/// Names the brokers of the cluster beside an answer, so that a native client has somebody to ask when this one is gone.
+/// Adds the cluster's broker URLs to the response metadata, so that a native client can fail over
+/// to another broker. A standalone broker sets the `x-danube-alone` header instead.
 pub(super) fn with_brokers<T>(deps: &RpcDeps, mut answer: Response<T>) -> Response<T> {
     let view = deps.catalog.view();
     let urls: Vec<&str> =

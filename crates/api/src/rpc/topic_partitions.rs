@@ -1,8 +1,8 @@
-//! `Discovery/TopicPartitions`: the partitions of a topic, by index.
+//! `Discovery/TopicPartitions`: lists the partitions of a topic in index order.
 //!
-//! A plain topic is its own only partition, also one that a template makes when it is used: consumers
-//! ask before they subscribe. An unknown one has none, and that is not an error: one client asks
-//! before it creates.
+//! An unpartitioned topic is its own single partition. So is a topic that a template will create on
+//! first use, because consumers call this before they subscribe. An unknown topic gives an empty
+//! list rather than an error, because one upstream client calls this before it creates the topic.
 
 use crate::rpc::deps::RpcDeps;
 use danube_core::{Fault, TopicName};

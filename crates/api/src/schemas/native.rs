@@ -6,7 +6,7 @@ use danube_wire::proto::stream as proto;
 use danube_wire::proto::stream::schemas_server::Schemas;
 use std::sync::Arc;
 
-/// The service.
+/// Implements the gRPC service `danube.stream.v1.Schemas`.
 #[derive(Clone)]
 pub struct NativeSchemas {
     dispatcher: Dispatcher,
@@ -20,7 +20,7 @@ impl NativeSchemas {
         NativeSchemas { dispatcher, deps }
     }
 }
-/// Whose methods these are, for the macros.
+/// The service type that the method macros refer to.
 type This = NativeSchemas;
 impl Schemas for NativeSchemas {
     unary!("Schemas", get_schema, get, proto::GetSchemaRequest => proto::GetSchemaResponse);

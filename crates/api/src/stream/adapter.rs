@@ -1,8 +1,8 @@
-//! `Stream/Publish` and `Stream/Consume`, as adapters over sessions.
+//! `Stream/Publish` and `Stream/Consume`, implemented as adapters over sessions.
 //!
-//! An adapter only translates: authorization, quotas, sequences and delivery are the session's. Clients of
-//! these RPCs do not ask a lookup to redirect them, so for a topic of another broker the adapter opens a
-//! session there.
+//! An adapter only translates messages; the session handles authorization, quotas, sequence numbers
+//! and delivery. Clients of these RPCs do not look topics up, so the adapter opens a session at the
+//! owning broker when a topic is remote.
 
 pub(super) mod consume;
 pub(super) mod publish;
@@ -23,7 +23,8 @@ use tonic::codegen::BoxStream;
 use tonic::codegen::http::request::Parts;
 use tonic::metadata::MetadataMap;
 
-/// Messages in each channel of an adapter. One, so that flow control passes through.
+/// Capacity of each adapter channel. It is one message, so that backpressure reaches the other
+/// side.
 const CHANNEL_LEN: usize = 1;
 
 /// Sends responses to the client.
@@ -36,15 +37,15 @@ struct Session {
     replies: BoxStream<BrokerFrame>,
 }
 
-/// An admitted call of `Publish` or `Consume`.
+/// An authenticated call of `Publish` or `Consume`.
 struct Call {
     deps: Arc<SessionDeps>,
     client: ClientCall,
 }
 
 impl Call {
-    /// Returns the call with its session at this broker. That session ends with a status when the broker
-    /// stops or the client's rights change.
+    /// Starts a local session for a call. The session ends with a status when the broker stops or
+    /// the client's permissions change.
     fn start(deps: &Arc<SessionDeps>, pass: Pass, request: &Parts) -> (Call, Session) {
         let (frames, incoming) = mpsc::channel(CHANNEL_LEN);
         let (incoming, peer) = (Incoming::Adapter(incoming), request.extensions.get());
@@ -99,7 +100,8 @@ where
     Box::pin(ReceiverStream::new(receiver))
 }
 
-/// Sends unless the receiver is gone. An adapter learns of that from the session's replies or from [`spawn`].
+/// Sends a message and ignores a closed channel. An adapter detects that through the session's
+/// replies or in [`spawn`].
 async fn send<T>(channel: &mpsc::Sender<T>, message: T) {
     let _ = channel.send(message).await;
 }

@@ -18,14 +18,16 @@ use tonic::{Code, Status, Streaming};
 
 /// The number of the one consumer in its session.
 const CONSUMER: u32 = 1;
-/// Settlements that may wait for their response; the stream is not read further meanwhile.
+/// Maximum number of settlements that await a response. At the limit the adapter stops reading
+/// requests.
 const SETTLEMENTS_MAX: usize = 256;
 
-/// Why a stream ends, other than by `close`.
+/// The reason that a `Consume` stream ends, other than the client's `close`.
 enum End {
-    /// The last response has `ended`.
+    /// The broker ends the stream and gives the reason in the `ended` field of the last response.
     Refused(Refused),
-    /// The client broke the stream or the contract.
+    /// The stream ends with an error status, such as after a transport error or a protocol
+    /// violation.
     Status(Status),
 }
 
@@ -34,7 +36,7 @@ impl End {
         End::Status(Status::invalid_argument(what))
     }
 
-    /// Translates the end of a session that this adapter did not ask for.
+    /// Converts the unexpected end of the underlying session into the end of the `Consume` stream.
     fn of_session(status: Option<Status>) -> End {
         match status.unwrap_or_else(|| Status::unavailable("the session ended; subscribe again")) {
             status if status.code() == Code::Unavailable => {
@@ -51,7 +53,7 @@ impl From<Fault> for End {
     }
 }
 
-/// Serves an admitted call.
+/// Serves an authenticated `Consume` call and returns its response stream.
 pub(in crate::stream) fn serve(
     deps: &Arc<SessionDeps>,
     pass: Pass,
@@ -85,7 +87,7 @@ async fn run(
     let subscribe = first.subscribe.take();
     let subscribe = subscribe
         .ok_or_else(|| End::breach("the first request of a Consume stream has `subscribe`"))?;
-    // A session would take a pattern as well.
+    // Reject topic patterns, which a session would accept.
     TopicName::parse(&subscribe.topic)?;
     if let Some(url) =
         call.client.remote_owner(&call.deps.gateway, &subscribe.topic, Permission::Consume)
@@ -167,7 +169,8 @@ async fn forward_requests(
         match requests.message().await.map_err(End::Status)? {
             Some(next) => request = next,
             None => {
-                // Ending the session would drop what it has not read yet, and an ack is worth waiting for.
+                // Wait for pending settlements: ending the session now would drop acks that it has
+                // not read.
                 drop(ids.reserve_many(SETTLEMENTS_MAX).await);
                 return Err(End::Status(Status::cancelled("the stream ended without `close`")));
             }
@@ -232,7 +235,8 @@ impl Reorder {
         Reorder { ids, released: 0, early: HashMap::new() }
     }
 
-    /// Takes responses of the session and returns those that the client gets now.
+    /// Buffers the session's settlement responses, and returns those that can now be sent in
+    /// request order.
     fn release(&mut self, settled: Vec<proto::Settled>) -> Vec<proto::Settled> {
         // Id 0 reports deliveries that were revoked, and answers no request.
         let (mut ready, answers): (Vec<_>, Vec<_>) =

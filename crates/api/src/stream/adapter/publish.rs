@@ -22,7 +22,7 @@ use tonic::codegen::http::request::Parts;
 /// Identifies a session of the stream: the URL of another broker, or `None` for this one.
 type Owner = Option<Arc<str>>;
 
-/// Serves an admitted call.
+/// Serves an authenticated `Publish` call and returns its response stream.
 pub(in crate::stream) fn serve(
     deps: &Arc<SessionDeps>,
     pass: Pass,
@@ -64,8 +64,8 @@ impl Router {
         });
     }
 
-    /// Reads until the client ends the stream or a session ends. After the latter the client connects again
-    /// and resends what is not answered, as after a restart of the broker.
+    /// Dispatches requests until the client ends the stream or a session ends. If a session ends,
+    /// the client reconnects and resends its unacknowledged batches, as after a broker restart.
     async fn read(&mut self, mut requests: ClientFrames) -> Result<(), Status> {
         loop {
             tokio::select! {
