@@ -3,10 +3,10 @@
 use danube_core::Fault;
 use std::time::Duration;
 
-/// Pause before work in the background is tried again.
+/// Delay before a failed background operation is retried.
 pub(crate) const AGAIN: Duration = Duration::from_secs(1);
 
-/// Does what waits for a disk on a thread for that.
+/// Runs blocking disk work on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Fault> {

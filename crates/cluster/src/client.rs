@@ -25,7 +25,7 @@ use tunnel::Tunnel;
 
 /// Timeout of an RPC that a broker makes on its own behalf.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest answer that is handed on, in bytes.
+/// Maximum size of a response from another broker, in bytes.
 const ANSWER_LEN_MAX: usize = 4 * REQUEST_LEN_MAX;
 
 /// Calls the other brokers of the cluster.
@@ -121,7 +121,8 @@ impl RemotePublisher for Peers {
     }
 }
 
-/// The status of a call that nobody answered.
+/// Returns the `UNAVAILABLE` status for a call that did not reach the topic's owner, marked so that
+/// the gateway retries the call.
 pub(crate) fn lost(why: &str) -> Status {
     let mut status =
         Status::unavailable(format!("the broker that serves the topic is away: {why}"));

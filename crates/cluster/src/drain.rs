@@ -1,8 +1,7 @@
-//! Has others serve topics of a broker: some of them, or all before it goes.
+//! Drains a broker: moves some or all of its topics to other brokers. The catalog chooses the
+//! targets, and the `transfer` module copies the data.
 //!
-//! What this leaves to others: who gets which (the catalog), and [moving](super::transfer) them.
-//!
-//! Law: who gives up waiting calls nothing off; what has begun to move goes on.
+//! A timeout only ends the wait. Moves that have started continue.
 
 use danube_broker_node::{Availability, CatalogClient};
 use danube_broker_telemetry::Clock;
@@ -18,20 +17,21 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Topics that may move at a time.
+/// Maximum number of topic moves requested concurrently.
 pub const MOVES_MAX: usize = 64;
-/// How long a broker that is to stop moves topics, and how long it waits for the catalog before that.
+/// How long a broker that is shutting down waits for its topics to move.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a draining broker waits for the catalog to record its new state.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
-/// Why such a broker takes no topics, in the official product's word.
+/// The drain reason recorded at shutdown, spelled as in the upstream Danube project.
 const STOPPING: &str = "sigterm_drain";
-/// For how many seconds in a row the log must refuse writes before its topics go.
+/// Seconds for which the local log must fail or stall before the broker gives up its topics.
 const FAILING_S: u32 = 10;
 
-/// Where the topics of `broker` go that are meant.
+/// Chooses a target broker for each topic of `broker` that the filter selects.
 ///
 /// # Errors
-/// `Precondition`: nobody takes them.
+/// `Precondition` if no other broker accepts topics.
 pub fn plan(
     view: &Catalog,
     broker: NodeId,
@@ -49,7 +49,8 @@ pub fn plan(
         .collect())
 }
 
-/// Moves so many topics at a time; the names of those that have not moved within `patience`.
+/// Runs `moves`, at most `parallel` at a time. Returns the topics that have not moved within
+/// `wait_limit`.
 pub async fn run(
     catalog: &CatalogClient,
     moves: Vec<AssignTopic>,
@@ -62,14 +63,15 @@ pub async fn run(
     stayed.into_iter().flatten().collect()
 }
 
-/// The topic's name, if it stays.
+/// Requests one move and waits for it until the deadline. Returns the topic's name if it has not
+/// moved.
 async fn move_one(
     catalog: &CatalogClient,
     assign: AssignTopic,
     until: Instant,
 ) -> Option<TopicName> {
     let moved = async {
-        // One that has moved or gone by itself is as good.
+        // Ignore a rejection: a topic that has already moved or been deleted counts as done.
         let _ = catalog.commit(assign).await;
         let goes = |view: &Catalog| {
             view.topic_by_id(assign.topic).is_some_and(|(_, it)| it.moving_to == Some(assign.to))
@@ -84,12 +86,14 @@ async fn move_one(
     stays.map(|(name, _)| name.clone())
 }
 
-/// Gives the topics of this broker away, and has it take none until its next start.
+/// Moves this broker's topics away before shutdown. The broker accepts no topics until its next
+/// start.
 pub async fn before_stop(catalog: &CatalogClient) {
     give_all(catalog, STOPPING).await;
 }
 
-/// For as long as anybody takes them.
+/// Marks this broker as draining and moves its topics away. Returns early if no other broker
+/// accepts topics.
 async fn give_all(catalog: &CatalogClient, reason: &str) {
     let broker = catalog.node();
     let is_last =
@@ -108,7 +112,7 @@ async fn give_all(catalog: &CatalogClient, reason: &str) {
     };
     tokio::select! {
         biased;
-        // It is alone, or the whole cluster stops.
+        // This is the only broker, or the whole cluster is shutting down.
         () = catalog.until(is_last) => {}
         drained = drain => match drained {
             Ok((topics, 0)) => tracing::info!(topics, reason, "other brokers serve its topics"),
@@ -118,8 +122,10 @@ async fn give_all(catalog: &CatalogClient, reason: &str) {
     }
 }
 
-/// Gives the topics of this broker away while its log cannot be written; never ends. Only a person has it take some again: a disk
-/// that has room because they left would have them come and go.
+/// Drains this broker whenever its log keeps rejecting writes. Never returns.
+///
+/// An operator must reactivate the broker. Otherwise the space freed by draining would make topics
+/// move back and forth.
 pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>) {
     let (mut failing_s, mut refusals) = (0, 0);
     loop {
@@ -138,7 +144,9 @@ pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>) {
     }
 }
 
-/// Has this broker count as away while its log does not answer; never ends. A move would wait for that log, a failover does not.
+/// Marks this broker as unreachable while fsync of its log hangs. Never returns.
+///
+/// This triggers a failover, which does not need the stalled disk, whereas a move would.
 pub async fn when_stalled(
     catalog: CatalogClient,
     store: Arc<Store>,
@@ -147,11 +155,12 @@ pub async fn when_stalled(
 ) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        // Without it no log could go on elsewhere.
+        // Failover requires remote storage.
         catalog.until(|view| view.storage().is_some()).await;
         let (tell, mut told) = oneshot::channel::<()>();
         store.when_synced(move || drop(tell));
-        // Second by second: a process that was frozen has not waited for its disk all that time.
+        // Count one-second waits, so that time during which the process was frozen is not blamed on
+        // the disk.
         let mut waited_s = 0;
         while timeout(Duration::from_secs(1), &mut told).await.is_err() {
             waited_s += 1;
@@ -167,7 +176,7 @@ pub async fn when_stalled(
     }
 }
 
-/// Has a broker take topics again that took none only because it stopped.
+/// Reactivates this broker at startup if it was drained only because it shut down.
 pub(crate) async fn resume(meta: &Meta) -> Result<(), Fault> {
     let broker = meta.node();
     if meta.view().broker(broker).is_some_and(|me| me.reason == STOPPING) {

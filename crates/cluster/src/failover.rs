@@ -1,12 +1,12 @@
-//! Takes over topics of a broker that is away, from what it has shipped to the shared store.
+//! Takes over the topics of a dead broker from the log that it uploaded to remote storage.
 //!
-//! The heir fences that broker's log in the store, restores it into a directory of its own, copies its topics from there as a
-//! move would, and ships the copies; sealed files, where they have much, it inherits without reading them.
-//! Only then it asks the catalog for them. What this leaves to others: who is away
-//! ([`watch`](super::watch)), who is the heir (the catalog), and what was never shipped ([`recover`](super::recover)).
+//! The successor fences that log, restores it into a scratch directory, copies the topics (or
+//! adopts large sealed segments without reading them), uploads the result, and then claims the
+//! topics in the catalog. The `recover` module handles messages that were never uploaded.
 //!
-//! Law: the fence comes after the catalog has named this failover. An owner that begins another log in the store calls every
-//! failover off before it acknowledges anything from there; so a failover that completes has all that waited for the store.
+//! Invariant: the log is fenced only after the catalog has recorded the failover. An owner that
+//! starts a new log generation cancels all failovers before it acknowledges a write, so a completed
+//! failover includes every write whose acknowledgement waited for remote storage.
 
 use crate::background::{AGAIN, blocking};
 use crate::transfer::{Transfers, copy, paste};
@@ -44,19 +44,24 @@ pub struct Failovers {
     pub stopping: CancellationToken,
 }
 
-/// Topics that are copied at a time, each with its partitions and dead letters.
+/// Maximum number of placement groups (a topic with its partitions and dead-letter topics) copied
+/// concurrently.
 const COPIES_MAX: usize = 256;
-/// Bytes that they have in memory together, and each at most.
+/// Memory budget shared by all concurrent topic copies, in bytes.
 const COPIED_BYTES_MAX: usize = 64 << 20;
+/// Maximum bytes read from one topic in a single copy step.
 const PART_BYTES_MAX: usize = 4 << 20;
-/// Sealed files are inherited where they have this part of a journal file for the heir; less is copied sooner.
+/// Sealed segments are adopted only if they hold at least 1/8 of a journal file of data for the
+/// topics being taken over. Below that, copying the messages is faster.
 const INHERITED_SHARE: u64 = 8;
-/// The end of the journal is sealed for that where the heir needs this part of it: an upload takes a third of the time of a copy.
+/// The restored journal is sealed for adoption if the successor needs at least 1/3 of it, because
+/// uploading takes about a third of the time of copying.
 const SEALED_SHARE: u64 = 3;
-/// The format level from which on every broker reads inherited files.
+/// The first cluster format level at which every broker can read adopted segments.
 const INHERITED_LEVEL: u32 = 14;
 
-/// A topic that this broker is to take over, as it was before the fence.
+/// A topic that this broker is to take over, with its catalog entry from before the old log was
+/// fenced.
 #[derive(Clone)]
 struct Orphan {
     topic: Topic,
@@ -73,10 +78,11 @@ impl Orphan {
     }
 }
 
-/// Those of one broker; partitions and their dead letters go together.
+/// One dead broker's topics that await failover, by placement group. Partitions and their
+/// dead-letter topics fail over together.
 type Orphans = BTreeMap<TopicName, Vec<Orphan>>;
 
-/// Those that go together, each with its log here.
+/// The topics of one placement group, each paired with its new local log.
 type Begun<'a> = Result<Vec<(&'a Orphan, TopicLog)>, Fault>;
 
 fn orphans(view: &Catalog, heir: NodeId) -> BTreeMap<NodeId, Orphans> {
@@ -93,19 +99,20 @@ fn orphans(view: &Catalog, heir: NodeId) -> BTreeMap<NodeId, Orphans> {
     found
 }
 
-/// The log of a broker that is away, as far as it was shipped.
+/// A dead broker's log, restored from remote storage.
 struct Restored {
     log: Store,
-    /// Whether the store has a log of it at all.
+    /// Whether remote storage held any log of the dead broker.
     was_shipped: bool,
-    /// What is copied of a topic at once.
+    /// Bytes read from one topic in a single copy step.
     part_bytes: usize,
-    /// What it has beside its sealed files, of all topics.
+    /// Size of the restored journal across all topics, excluding sealed segments.
     journal_bytes: u64,
 }
 
 impl Restored {
-    /// Fences and restores the log of `owner`, unless nobody needs it any more by then. Waits for the disk.
+    /// Fences and restores the log of `owner`. Fails if the failover is cancelled or this broker
+    /// stops meanwhile. Blocks on disk I/O.
     fn open(
         failovers: &Failovers,
         owner: NodeId,
@@ -140,7 +147,8 @@ impl Restored {
         })
     }
 
-    /// Topics without a history do not wait for those with one.
+    /// Takes over all `orphans`. Copying and segment adoption run concurrently, so that small
+    /// topics do not wait for large ones.
     async fn take_all(
         self: &Arc<Self>,
         failovers: &Arc<Failovers>,
@@ -193,14 +201,16 @@ impl Restored {
         let (logs, this, node): (Vec<_>, _, _) =
             (logs.collect(), Arc::clone(self), Arc::clone(failovers));
         let inherit = move || this.inherit(&node, owner, &logs, &inheritance).map(|()| inheritance);
-        // The next failover begins with this broker's newest state.
+        // Publish a remote checkpoint now, because a later failover starts from this broker's
+        // newest one.
         if !blocking(inherit).await??.publish().await {
             return Err(unshipped());
         }
         self.finish_all(failovers, begun).await
     }
 
-    /// Waits for the disk, and for the store.
+    /// Adopts the dead broker's sealed segments into the local log. Blocks on disk and remote
+    /// storage I/O.
     fn inherit(
         &self,
         failovers: &Failovers,
@@ -237,7 +247,8 @@ impl Restored {
             .await
     }
 
-    /// Each topic is served as soon as it is copied, so that a long one does not hold up the others.
+    /// Copies the remaining data and claims each placement group as soon as it is complete, so that
+    /// a large topic does not delay the others.
     async fn finish_all(&self, failovers: &Failovers, begun: Vec<Begun<'_>>) -> Result<(), Fault> {
         let copies: Vec<_> =
             begun.into_iter().map(|it| self.copy_together(failovers, it)).collect();
@@ -286,7 +297,7 @@ impl Restored {
         Ok(copied)
     }
 
-    /// Copies what was not inherited.
+    /// Copies a topic's subscription state and the messages that are not in adopted segments.
     async fn copy(
         &self,
         failovers: &Failovers,
@@ -299,7 +310,7 @@ impl Restored {
         let mut last = Vec::new();
         while at < end {
             let Copied { frames, next } = copy(&from, at, self.part_bytes).await?;
-            // The last part shares its sync with the state.
+            // Write the last batch together with the topic's state, to save an fsync.
             if next < end {
                 paste(&to, frames.into()).await?
             } else {
@@ -314,9 +325,9 @@ impl Restored {
 }
 
 impl Failovers {
-    /// Takes over whatever the catalog gives this broker; never ends.
+    /// Runs the failovers that the catalog assigns to this broker. Never returns.
     pub async fn run(self: Arc<Self>) {
-        // What an earlier start has left.
+        // Remove scratch files left by a previous run.
         let left = self.scratch_dir.clone();
         let _ = blocking(move || std::fs::remove_dir_all(left)).await;
         let node = self.catalog.node();
@@ -353,7 +364,8 @@ impl Failovers {
         outcome
     }
 
-    /// Fences the log of `owner` in the shared store and brings it into `dir`; whether there is one.
+    /// Fences the log of `owner` in remote storage and restores it into `dir`. Returns `false` if
+    /// there is no such log.
     async fn restore(
         &self,
         owner: NodeId,
@@ -367,7 +379,8 @@ impl Failovers {
         let place = storage::place_made(storage, owner).map_err(closed)?;
         let store = place.open().map_err(closed)?;
         disk.serve_from(Arc::clone(&store));
-        // Who promises no write buffer does not wait for one that is away.
+        // Read the write buffer only if a topic's durability depends on it, so that an unreachable
+        // buffer does not block other failovers.
         let is_buffered = orphans.iter().any(|Orphan { topic, failover }| {
             topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
         });
@@ -382,16 +395,17 @@ impl Failovers {
         }
     }
 
-    /// Has the catalog give this broker what it has copied.
+    /// Commits the change of ownership of the copied topics to the catalog, retrying transient
+    /// errors.
     async fn claim(&self, copied: Vec<CopiedTopic>) -> Result<(), Fault> {
         if self.catalog.view().storage().is_some() {
-            // The next failover looks at this broker's log alone.
+            // Upload the copies first: a later failover reads only this broker's log.
             storage::wait_until_uploaded(&self.store).await?;
         }
         let take = TakeOver { incarnation: self.incarnation, topics: copied };
         loop {
             match self.catalog.commit(take.clone()).await {
-                // They may be this broker's at any moment now, so the copies must not be begun anew.
+                // The commit may still take effect, so retry it instead of restarting the copies.
                 Err(fault) if fault.kind == FaultKind::Retry => tokio::time::sleep(AGAIN).await,
                 Err(fault) => return Err(fault),
                 Ok(_) => {

@@ -1,11 +1,11 @@
-//! Answers what another broker serves: the call is handed on to it, and its answer comes back.
+//! Forwards client calls to the broker that owns their topic, and returns its response.
 //!
-//! Most official clients never leave the address that they first dialled, so they are not sent away. While nobody serves a
-//! topic, its calls wait here; whoever is its next owner gets them. What this leaves to others: rights, which the owner
-//! checks with the caller's own token.
+//! Most upstream clients stay on the address they first connected to, so calls are proxied instead
+//! of redirected. The owner authorizes each call with the client's own token. While a topic has no
+//! reachable owner, a bounded number of calls wait here for a bounded time.
 //!
-//! Law: a call is answered or refused within its time, and so many wait at most. One whose broker died under it is made
-//! again, so that a message may come twice, and never not at all.
+//! A call is retried if the owner dies while handling it, so a message may be duplicated but is not
+//! lost.
 
 pub mod relay;
 
@@ -33,16 +33,17 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
 use tonic::{Code, Extensions, Request, Response, Status};
 
-/// How long a call waits until somebody serves its topic.
+/// How long a call waits for its topic to have a reachable owner.
 const HOLD: Duration = Duration::from_secs(15);
-/// How long another broker may take to tell of its topics.
+/// Timeout for each broker's response when a call is sent to all brokers.
 const GATHER: Duration = Duration::from_secs(3);
-/// Calls that may wait so at a time; one counts once more for each so many bytes.
+/// Maximum number of calls waiting for an owner. A call counts once more for every
+/// `HELD_BYTES_PER_PERMIT` bytes of its size.
 const HELD_MAX: usize = 4_096;
 const HELD_LEN: usize = 64 << 10;
-/// Pause before a broker is asked again that did not answer, or did not know yet that it serves the topic.
+/// Delay before retrying a broker that did not respond or did not yet know that it owns the topic.
 const AGAIN: Duration = Duration::from_millis(50);
-/// Calls that the catalog answers, which every broker has.
+/// Methods that only need the catalog, so any broker handles them without forwarding.
 const OF_THE_CATALOG: [&str; 4] = [
     "/danube.Discovery/TopicPartitions",
     "/danube_admin.TopicAdmin/CreateTopic",
@@ -51,7 +52,7 @@ const OF_THE_CATALOG: [&str; 4] = [
 ];
 /// The call that moves its topic to another broker.
 const UNLOAD_TOPIC: &str = "/danube_admin.TopicAdmin/UnloadTopic";
-/// What belongs to a call beside its message.
+/// Name prefixes of the request headers that are forwarded with a call.
 const HANDED_ON: [&str; 4] = ["authorization", "traceparent", "tracestate", "x-danube-"];
 
 /// Routes each client call to the broker that owns its topic.
@@ -81,18 +82,19 @@ impl Gateway {
     }
 }
 
-/// Where a topic is served.
+/// Where a call for a topic must be handled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
-    /// By this broker; or there is no such topic, which this one can say as well.
+    /// This broker owns the topic, or the topic does not exist.
     Here,
-    /// By another one, with its address.
+    /// Another broker owns the topic; holds its id and URL.
     There(NodeId, String),
-    /// By nobody at the moment, and why.
+    /// No broker can serve the topic at the moment; holds the reason.
     Nowhere(String),
 }
 
-/// Whether another broker may know better, or the same one in a moment.
+/// Returns whether a forwarded call may be retried: it reached the wrong broker, or the transport
+/// failed.
 fn may_pass(status: &Status) -> bool {
     was_not_here(status.metadata())
         || (matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
@@ -100,7 +102,8 @@ fn may_pass(status: &Status) -> bool {
 }
 
 impl Place {
-    /// Of the topic called `name`, for a call of `path`.
+    /// Resolves the route to the topic `name`. The gRPC method `path` selects the owner's client or
+    /// admin URL.
     pub fn of(gateway: &Gateway, view: &Catalog, name: &TopicName, path: &str) -> Place {
         let first = || view.partitions(name).first().and_then(|first| view.topic(first));
         match view.topic(name).or_else(first) {
@@ -131,7 +134,8 @@ impl Place {
     }
 }
 
-/// What belongs to a call, handed on.
+/// Builds the headers of a forwarded call: the client's credentials, trace context, Danube headers,
+/// address and connection id.
 fn carried(metadata: &MetadataMap, extensions: &Extensions) -> MetadataMap {
     let mut carried = MetadataMap::new();
     for entry in metadata.iter() {
@@ -151,24 +155,24 @@ fn carried(metadata: &MetadataMap, extensions: &Extensions) -> MetadataMap {
     carried
 }
 
-/// What answers a call.
+/// The future returned by a unary gRPC handler.
 pub type Answer<'a, T> = BoxFuture<'a, Result<Response<T>, Status>>;
 
-/// A call that may have to be made more than once, whatever its messages are.
+/// A type-erased client call that can be retried, locally or on another broker.
 trait Call: Send + Sync {
-    /// The topic that it is about.
+    /// Returns the topic whose owner must handle the call.
     fn about(&self, view: &Catalog) -> Option<TopicName>;
-    /// The topic on which it takes a right.
+    /// Returns the topic against which the call is authorized.
     fn named(&self, view: &Catalog) -> Option<TopicName>;
-    /// What came beside its message.
+    /// Returns the request's headers and extensions.
     fn beside(&self) -> (&MetadataMap, &Extensions);
-    /// The same call for another broker.
+    /// Builds a copy of the request to send to another broker.
     fn forwarded(&self) -> Request<Box<dyn Outgoing>>;
-    /// Has this broker answer it, and keeps the answer.
+    /// Runs the local handler and stores its response.
     fn here(&self) -> BoxFuture<'_, Result<(), Status>>;
 }
 
-/// A call with all that it has.
+/// A request saved so that it can be sent more than once.
 struct Kept<R> {
     metadata: MetadataMap,
     extensions: Extensions,
@@ -188,11 +192,11 @@ impl<R: Clone + Outgoing + 'static> Kept<R> {
     }
 }
 
-/// A call with what answers it here, and its answer.
+/// A saved request, its local handler, and a slot for the handler's response.
 struct Answered<'a, R, H, T> {
     kept: Kept<R>,
     here: H,
-    /// How long `here` may take: as long as there is a broker.
+    /// Ties the lifetime of the handler's future to the gateway.
     gateway: PhantomData<&'a Gateway>,
     answer: Mutex<Option<Response<T>>>,
 }
@@ -228,10 +232,11 @@ where
     }
 }
 
-/// Has a call answered by whoever serves the topic that it is about: `here`, or another broker.
+/// Handles a call on the broker that owns its topic: runs `handler` if that is this broker, and
+/// forwards the call otherwise.
 ///
 /// # Errors
-/// Those of the call; `Unavailable` once it has waited too long.
+/// The call's own error, or `Unavailable` if the topic has no reachable owner in time.
 pub fn serve<'a, R, T>(
     gateway: &'a Gateway,
     access: &'static Access,
@@ -260,7 +265,8 @@ where
     })
 }
 
-/// As [`serve`]: the answer of another broker, or none where this one has answered.
+/// Runs the routing and retry loop of [`serve`]. Returns the remote broker's response, or `None` if
+/// the call was handled locally.
 fn route<'a>(
     gateway: &'a Gateway,
 
@@ -284,7 +290,8 @@ fn route<'a>(
                 Some(name) => Place::of(gateway, &view, name, access.call),
                 None => Place::Here,
             };
-            // Who has no right there is refused here, as if there were no such topic, and is never held.
+            // An unauthorized call goes to the local handler, which rejects it as if the topic did
+            // not exist. It never waits for an owner.
             let may = |name: &TopicName| {
                 guard::may_ask(&gateway.access, &view, call.beside(), access.permission, name)
             };
@@ -303,7 +310,8 @@ fn route<'a>(
                     let view = gateway.catalog.view();
                     let is_here = Place::of(gateway, &view, &name, access.call) == Place::Here;
                     let is_going = view.topic(&name).is_some_and(|it| it.moving_to.is_some());
-                    // Whoever handed it on waits until somebody serves the topic again.
+                    // Mark the error as retryable, so that the forwarding broker waits for the
+                    // topic's next owner.
                     let comes_back = !is_here || is_going || gateway.stopping.is_cancelled();
                     if was_handed_on && comes_back {
                         not_here(status.metadata_mut());
@@ -339,11 +347,13 @@ fn route<'a>(
     })
 }
 
-/// Has a call about all topics answered by every broker, each for its own; `merge` makes one answer of theirs, of which this
-/// broker's is the first. Where another one is silent this one answers for its topics.
+/// Sends a call that covers all topics to every broker, and combines the responses with `merge`,
+/// the local one first.
+///
+/// The local handler also reports on the topics of brokers that do not respond.
 ///
 /// # Errors
-/// Those of the call here.
+/// The local handler's error.
 pub async fn gather<'a, R, T>(
     gateway: &'a Gateway,
     (access, widen, merge): (&'static Access, impl FnOnce(&mut R), impl FnOnce(&R, Vec<T>) -> T),
@@ -394,10 +404,11 @@ where
     Ok(Response::from_parts(metadata, merge(&asked, answers), extensions))
 }
 
-/// Has a call of `len` bytes wait until something has changed, or for a moment.
+/// Delays a call of `len` bytes until the catalog changes or the retry delay passes.
 ///
 /// # Errors
-/// `Unavailable` with `why` once the time is up, `ResourceExhausted` where too many wait.
+/// `Unavailable` with `why` after the deadline, or `ResourceExhausted` if too many calls are
+/// waiting.
 async fn hold(gateway: &Gateway, (until, len): (Instant, usize), why: &str) -> Result<(), Status> {
     let Ok(_held) = gateway.held.try_acquire_many(1 + (len / HELD_LEN) as u32) else {
         let fault =
@@ -420,14 +431,15 @@ async fn superseded(gateway: &Gateway, access: &Access, name: &TopicName, owner:
     if access.call != UNLOAD_TOPIC {
         return moved(gateway, name, owner).await;
     }
-    // This call moves the topic itself. Sent after it, the call would move it again without end.
+    // `UnloadTopic` moves the topic itself. Resending it to each new owner would move the topic
+    // forever.
     gateway
         .catalog
         .until(|view| view.broker(owner).is_none_or(|broker| broker.away_since.is_some()))
         .await;
 }
 
-/// Waits until `owner` does not serve the topic any more.
+/// Waits until the topic has left `owner`, or `owner` is unreachable.
 async fn moved(gateway: &Gateway, name: &TopicName, owner: NodeId) {
     gateway
         .catalog

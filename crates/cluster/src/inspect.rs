@@ -1,6 +1,8 @@
-//! What only the owner of a topic knows, for calls that are about many topics and so cannot be handed on.
+//! Fetches a topic's offsets and usage from its owner, for calls that span several topics and so
+//! cannot be forwarded whole.
 //!
-//! Law: the answer is the owner's, or there is none; this broker's log says nothing of a topic that is not its own.
+//! If the owner is unreachable the lookup fails, because the local log is not authoritative for
+//! another broker's topic.
 
 use crate::client::Peers;
 use danube_broker_node::CatalogClient;
@@ -18,7 +20,8 @@ pub struct Inspector {
 }
 
 impl Inspector {
-    /// The offset of a position within what the topic keeps; without one, where the topic has new subscriptions start.
+    /// Resolves `position` to an offset within the topic's retained range. Without a position,
+    /// returns the offset at which new subscriptions start.
     pub async fn offset(
         &self,
         name: &TopicName,
@@ -29,7 +32,8 @@ impl Inspector {
         Ok(Offset(self.ask(name, asked).await?.offset))
     }
 
-    /// Its messages and clients.
+    /// Returns the topic's message and producer counts, and each subscription's backlog and
+    /// consumer count.
     pub async fn usage(&self, name: &TopicName) -> Result<InspectResponse, Fault> {
         self.ask(
             name,
@@ -54,7 +58,7 @@ impl Inspector {
         }
     }
 
-    /// Answers for a topic of this broker.
+    /// Handles an inspect request for a topic that this broker owns.
     pub(crate) async fn tell(&self, asked: InspectRequest) -> Result<InspectResponse, Fault> {
         let name = TopicName::parse(&asked.topic)?;
         self.catalog.learn_of(&name).await;

@@ -17,23 +17,23 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::watch as watched;
 
-/// Numbers of brokers are whole numbers for every client.
+/// Broker ids have 53 bits, so that clients that store numbers as doubles represent them exactly.
 const NODE_BITS: u32 = 53;
 
-/// What opens the catalog as one of a cluster.
+/// The settings and listeners needed to open the catalog as a cluster member.
 pub struct Joining<'a> {
     pub security: &'a SecurityOptions,
     pub catalog_dir: PathBuf,
-    /// The address under which the others reach `listener`.
+    /// The address at which other brokers reach `listener`.
     pub raft_address: String,
-    /// The addresses under which clients know this broker, besides the bound ones.
+    /// The advertised client URLs of this broker, in addition to its bound addresses.
     pub public_urls: Vec<String>,
     pub cluster: &'a ClusterOptions,
     pub links: Arc<Links>,
     pub guard: PeerGuard,
-    /// Where other brokers connect.
+    /// The listener for Raft connections from other brokers.
     pub listener: TcpListener,
-    /// Where clients and probes do, who hear what it waits for.
+    /// The client-facing listeners, which report startup progress until the catalog is open.
     pub doors: [&'a TcpListener; 2],
 }
 
@@ -47,7 +47,8 @@ pub enum JoinError {
 }
 
 impl Joining<'_> {
-    /// Opens the catalog, once the others are there. `progress` hears what it waits for.
+    /// Opens the catalog, waiting for the other brokers if necessary. Calls `progress` with a
+    /// description of each thing it waits for.
     pub async fn open(self, progress: &mut (impl FnMut(String) + Send)) -> Result<Meta, JoinError> {
         let Joining {
             cluster,
@@ -94,7 +95,8 @@ impl Joining<'_> {
     }
 }
 
-/// Tells the others where this broker is.
+/// Registers this broker's addresses and format level in the catalog, and ends a drain caused by
+/// its last shutdown.
 pub async fn register(
     meta: &Meta,
     cluster: &ClusterOptions,
@@ -105,13 +107,13 @@ pub async fn register(
     drain::resume(meta).await
 }
 
-/// The number of a new broker; never that of one which is alone.
+/// Generates a random id for a new broker. It never equals the id of a standalone broker.
 pub fn new_node() -> NodeId {
     NodeId(random() >> (u64::BITS - NODE_BITS) | 2)
 }
 
-/// A number that nobody else has made.
+/// Returns a random number for use in ids.
 fn random() -> u64 {
-    // The standard library seeds each with what the system has of chance.
+    // The standard library seeds `RandomState` from the operating system's random source.
     RandomState::new().hash_one(Clock::wall().0)
 }

@@ -1,10 +1,9 @@
-//! This broker's lease: the time in which no other one can have taken over its topics.
+//! This broker's lease: the period during which no other broker can have taken over its topics.
 //!
-//! A store fences appends, but nothing fences a delivery. So what must have one consumer at a time leaves only under the lease:
-//! ordered subscriptions, a worker's tasks, and tasks of a tree that may have been cancelled. What this leaves to others: how long
-//! a lease is (`danube_core::liveness`).
-//!
-//! Law: without it deliveries wait; no stream ends, no attempt is used, and no publish is refused.
+//! Fencing stops a stale owner's appends but not its deliveries. Ordered subscriptions, worker
+//! tasks and tasks of a tree that may have been cancelled are therefore delivered only while the
+//! lease is held. Without it those deliveries wait: no stream ends, no delivery attempt is counted,
+//! and no publish is rejected.
 
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
@@ -19,12 +18,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-/// Pause between two renewals.
+/// Interval between lease renewals.
 const RENEW: Duration = Duration::from_millis(500);
-/// How long one may take.
+/// Timeout of one lease renewal request.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// When it ends, on two clocks: the monotonic one stands still while a machine is suspended, and the other can be set back.
+/// This broker's ownership lease. Expiry is checked on two clocks, because the monotonic clock
+/// stops while the machine is suspended and the wall clock can be set back.
 pub struct Lease {
     catalog: CatalogClient,
     clock: Clock,
@@ -58,7 +58,7 @@ impl BrokerLease for Lease {
 }
 
 async fn ask(meta: &Meta) -> Option<u64> {
-    // Until the upgrade is finalized, the leader may be of a version that grants none.
+    // Until an upgrade is finalized, the leader may run a version that grants no leases.
     if meta.view().level() < TASKS_LEVEL {
         return Some(lease_ms(0));
     }
@@ -67,7 +67,7 @@ async fn ask(meta: &Meta) -> Option<u64> {
 }
 
 impl Lease {
-    /// Renews it; never ends.
+    /// Renews the lease periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         let mut held = true;
         loop {

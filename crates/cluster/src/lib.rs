@@ -7,7 +7,7 @@
 //!
 //! A standalone broker opens no Raft port and starts none of these tasks.
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod background;

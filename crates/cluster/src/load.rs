@@ -1,8 +1,8 @@
-//! What brokers have to do: each measures its own, and the leader asks all of them and acts on it.
+//! Load balancing: each broker measures its own load, and the leader collects the reports and moves
+//! topics.
 //!
-//! What this leaves to others: every decision (`danube_catalog::balance`).
-//!
-//! Law: a decision rests on what brokers say at that moment; no report is kept, and none goes into the catalog.
+//! The policy is in `danube_catalog::balance`. Each decision uses fresh reports; they are neither
+//! cached nor stored in the catalog.
 
 use crate::client::Peers;
 use crate::drain;
@@ -35,12 +35,14 @@ pub struct LoadManager {
     meter: Meter,
 }
 
-/// How long a broker may take to report.
+/// Timeout for fetching another broker's load report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The shortest time over which a rate is measured, in seconds: people may ask often.
+/// Minimum window for measuring a rate, in seconds, so that frequent requests do not produce noisy
+/// rates.
 const SPAN_MIN_S: f64 = 5.0;
 
-/// Processor time and bytes of the log: when they were read last, their sums then, and their rates until then.
+/// Derives rates from two counters, CPU seconds and log bytes. Holds the time of the last sample,
+/// the counters at that time, and the last rates.
 #[derive(Default)]
 struct Meter(Mutex<(f64, [f64; 2], [f64; 2])>);
 
@@ -55,7 +57,8 @@ impl Meter {
     }
 }
 
-/// Bytes that this process may have: the limit of its container, or what the machine has.
+/// Returns the memory available to this process in bytes: the cgroup limit, or else the machine's
+/// total.
 fn memory_max() -> Option<u64> {
     let number = |path, word| {
         std::fs::read_to_string(path).ok()?.split_whitespace().nth(word)?.parse::<u64>().ok()
@@ -76,7 +79,7 @@ impl LoadManager {
         LoadManager { catalog, store, topics, peers, clock, local_rules, meter: Meter::default() }
     }
 
-    /// What this broker has to do.
+    /// Measures this broker's CPU, memory, log throughput and per-topic activity.
     pub(crate) fn measure(&self) -> Report {
         if !self.catalog.in_cluster() {
             return Report::default();
@@ -103,7 +106,8 @@ impl LoadManager {
         }
     }
 
-    /// What the brokers have to do that take topics and answer.
+    /// Collects load reports from the brokers that accept topics, omitting those that do not
+    /// respond in time.
     pub async fn reports(&self) -> BTreeMap<NodeId, Report> {
         let view = self.catalog.view();
         let takers = view.brokers().filter(|(_, it)| it.takes_topics());
@@ -120,7 +124,8 @@ impl LoadManager {
         Some((node, serde_json::from_slice(&told.body).ok()?))
     }
 
-    /// Sends topics on their way; how many that are. One that has gone or moved meanwhile stays as it is.
+    /// Starts the given topic moves and returns how many the catalog accepted. Topics that were
+    /// deleted or moved meanwhile are skipped.
     pub async fn begin(&self, moves: &[Move]) -> usize {
         let assign = moves.iter().flat_map(|it| &it.topics);
         let asked: Vec<_> = assign.map(|(_, it)| self.catalog.commit(*it)).collect();
@@ -129,14 +134,15 @@ impl LoadManager {
         ends.iter().flatten().count()
     }
 
-    /// The catalog as this broker manages the load by it: with what its recovery file says, if it has one.
+    /// Returns the catalog view used for balancing, with the rules from this broker's recovery file
+    /// applied if there is one.
     pub fn view(&self) -> Arc<Catalog> {
         let own = self.local_rules.clone();
         let view = self.catalog.view();
         own.map_or(Arc::clone(&view), |own| Arc::new(view.with_load_manager(own)))
     }
 
-    /// Manages the load whenever this broker leads; never ends.
+    /// Rebalances topics periodically while this broker is the leader. Never returns.
     pub async fn run(self: Arc<Self>) {
         let mut balancer = Balancer::default();
         let interval = || self.view().load_manager().rules().load_report_interval_seconds;

@@ -1,6 +1,8 @@
-//! What is answered while a broker waits for its cluster: that it is alive, and what it waits for.
+//! Startup endpoint: answers health checks and reports progress while a broker waits to join its
+//! cluster.
 //!
-//! Law: nobody hangs at a port that is open, and no connection stays here once the broker serves.
+//! Clients get an error instead of hanging on an open port. These connections are closed once the
+//! broker starts serving.
 
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
@@ -23,10 +25,11 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 
-/// What `danube ctl` asks a new broker, to know whom to add.
+/// The method that `danube ctl` calls to learn the id and Raft address of a broker before adding it
+/// to the cluster.
 const STATUS: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
 
-/// Answers at the addresses of `doors`, until it is dropped.
+/// Serves the startup endpoint on `listeners` until the future is dropped.
 pub(crate) async fn serve(
     doors: [&TcpListener; 2],
     tls: Option<&TlsServer>,

@@ -2,24 +2,24 @@
 
 use std::net::SocketAddr;
 
-/// How a broker is one of a cluster.
+/// Settings for joining and taking part in a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
-    /// Where other brokers connect. Port 0 takes a free one.
+    /// The listen address for Raft traffic. Port 0 picks a free port.
     pub raft_addr: SocketAddr,
-    /// The addresses, as above, of the brokers that form the cluster, with its own.
+    /// The Raft addresses of the brokers that form the cluster, including this one.
     pub seeds: Vec<String>,
-    /// Whether it waits until it is added to a cluster.
+    /// Whether this broker waits to be added to an existing cluster instead of forming one.
     pub join: bool,
-    /// What a recovery file says.
+    /// Overrides read from the recovery file.
     pub recovery: Recovery,
 }
 
-/// What holds for one broker, whatever its cluster has agreed upon.
+/// Local settings for disaster recovery, which override what the cluster has agreed on.
 #[derive(Debug, Clone, Default)]
 pub struct Recovery {
-    /// The seeds are all that is left of the cluster.
+    /// Whether the seed brokers are the only survivors and are to become the whole membership.
     pub of_seeds: bool,
-    /// How the load is managed while this broker leads.
+    /// Load balancing rules to use instead of the catalog's while this broker is the leader.
     pub load_manager: Option<danube_catalog::LoadManager>,
 }

@@ -1,8 +1,8 @@
-//! Connections between brokers: how this one makes them, and whom it takes for a broker.
+//! Opens and caches connections to other brokers. `danube-keys` defines how brokers authenticate
+//! each other.
 //!
-//! What this leaves to others: what a certificate and an introduction must be (`danube_keys::BrokerTrust`).
-//!
-//! Law: in a secured cluster both ends show the certificate that they have at that moment.
+//! Invariant: in a secured cluster both ends present their current certificate, also after a
+//! rotation.
 
 use danube_broker_access::{BrokerAuth, SecurityOptions};
 use danube_broker_telemetry::Clock;
@@ -14,12 +14,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long another broker may take to accept a connection: it is near, or away.
+/// Timeout for connecting to another broker. Short, because the brokers of a cluster are on a
+/// nearby network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often an idle connection to another broker is probed.
+/// Interval between keep-alive pings on an idle connection to another broker.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// One connection to each address of another broker.
+/// A connection pool with one gRPC channel per peer address.
 pub struct Links {
     connector: Connector,
     /// Provides the client certificate in a secured cluster.
@@ -28,15 +29,19 @@ pub struct Links {
     made: Mutex<HashMap<String, Link>>,
 }
 
-/// A channel connects again by itself, but always with the certificate that it was made with.
+/// A cached channel and its client certificate. A channel reconnects with the certificate it was
+/// created with, so it must be replaced after a rotation.
 struct Link {
     channel: Channel,
     shown: Option<Arc<Certificate>>,
 }
 
 impl Links {
+    /// Creates an empty connection pool for the broker that is advertised as `host`.
+    ///
     /// # Errors
-    /// A sentence: the others would not take this broker for one.
+    /// A message for the operator if other brokers could not authenticate this one with these
+    /// settings.
     pub fn new(security: &SecurityOptions, host: String) -> Result<Links, String> {
         let (credentials, introduction, secured) = match (&security.tls, &security.tokens, &security.authority) {
             (None, None, _) => (Credentials::default(), host, None),
@@ -71,7 +76,8 @@ impl Links {
         &self.auth
     }
 
-    /// The way to `address`. It is served by the runtime that asks for it first.
+    /// Returns the channel to `address`, connecting if necessary. The channel runs on the tokio
+    /// runtime of the first caller.
     pub(crate) async fn to(&self, address: &str) -> Result<Channel, PeerConnectError> {
         let shown = self.tls.as_ref().map(TlsServer::shown);
         let is_current =

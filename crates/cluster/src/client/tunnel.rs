@@ -1,9 +1,9 @@
-//! The calls that an official client makes for each message share one stream to the topic's owner.
+//! Multiplexes forwarded publish and ack calls of the compatible API over one stream (a tunnel) to
+//! the topic's owner.
 //!
-//! A call of its own for each would cost both brokers more than serving it does. What this leaves to others: where a call goes,
-//! and when again ([`gateway`](super::gateway)).
-//!
-//! Law: the owner answers each by the method that a client would have called, with that client's token.
+//! A separate gRPC call per message would cost both brokers more than handling the message. The
+//! owner runs each call through the normal handler, with the client's token. Routing and retries
+//! are in [`gateway`](crate::gateway).
 
 use super::{Peers, lost};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -23,17 +23,17 @@ use tonic::{Code, Request, Response, Status};
 
 pub(crate) const SEND: &str = "/danube.ProducerService/SendMessage";
 pub(crate) const ACK: &str = "/danube.ConsumerService/Ack";
-/// The format level from which on every broker serves a tunnel.
+/// The first cluster format level at which every broker accepts tunnels.
 const LEVEL: u32 = 14;
-/// Calls that wait for the connection, and those of one tunnel that an owner works on.
+/// Maximum number of calls queued for sending on one tunnel.
 const QUEUED_MAX: usize = 64;
 
-/// Whether calls of `path` go this way in a cluster of that format level.
+/// Returns whether calls to the gRPC method `path` use the tunnel at this cluster format level.
 pub(super) fn takes(path: &str, level: u32) -> bool {
     level >= LEVEL && [SEND, ACK].contains(&path)
 }
 
-/// The stream to one broker.
+/// A bidirectional stream that carries many forwarded calls to one broker.
 pub(super) struct Tunnel {
     calls: mpsc::Sender<Tunnelled>,
     count: AtomicU64,
@@ -41,7 +41,7 @@ pub(super) struct Tunnel {
     ended: CancellationToken,
 }
 
-/// A place among those who wait; given up with its call.
+/// Removes a call from the tunnel's pending map when the call completes or is cancelled.
 struct Waiting<'a>(&'a Tunnel, u64);
 
 impl Drop for Waiting<'_> {
@@ -51,7 +51,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Tunnel {
-    /// The one to the broker at `url`.
+    /// Returns the tunnel to the broker at `url`, opening one if necessary.
     pub(super) async fn to(peers: &Peers, url: &str) -> Result<Arc<Tunnel>, Status> {
         if let Some(open) = peers.tunnels.lock().get(url).filter(|it| !it.ended.is_cancelled()) {
             return Ok(Arc::clone(open));
@@ -83,7 +83,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// As [`Client::forward`].
+    /// Sends a unary call through the tunnel and waits for its response.
     pub(super) async fn forward(
         &self,
         path: &str,
@@ -124,7 +124,7 @@ pub(crate) fn unpack(packed: &[Bytes]) -> MetadataMap {
         ))
     };
     let mut headers = HeaderMap::new();
-    // More than a map can hold is more than a client can have sent.
+    // Headers beyond the map's capacity are dropped; a client cannot have sent that many.
     packed
         .as_chunks()
         .0

@@ -1,9 +1,8 @@
-//! The messages of a consumer whose topic another broker serves.
+//! Relays a consumer's message stream from the broker that owns its topic.
 //!
-//! The stream there is opened again wherever the topic goes, under the consumer's id, which every broker understands; so the
-//! client has one stream all the time. Flow control passes through: what a client does not take stays with the topic.
-//!
-//! Law: a stream ends with what its owner says, or once nobody has served its topic for too long.
+//! When the topic moves, the upstream stream is reopened at the new owner with the same consumer
+//! id, so the client sees one uninterrupted stream. Backpressure passes through to the owner. The
+//! stream ends on a permanent error from the owner, or when the topic has no owner for too long.
 
 pub mod session;
 
@@ -29,14 +28,14 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
 
 const PATH: &str = "/danube.ConsumerService/ReceiveMessages";
-/// How long a stream waits until somebody serves its topic.
+/// How long a relayed stream waits for its topic to have a reachable owner.
 const HOLD: Duration = Duration::from_secs(15);
 
-/// The messages of one consumer.
+/// The message stream of one consumer, local or relayed.
 pub enum Messages {
-    /// Of a topic that is served here.
+    /// Messages of a topic that this broker owns.
     Here(ConsumerStream),
-    /// Of one that is not.
+    /// Messages relayed from the broker that owns the topic.
     There(BoxStream<'static, Result<Sent, Status>>),
 }
 
@@ -57,20 +56,21 @@ impl Stream for Messages {
     }
 }
 
-/// One stream that is relayed.
+/// The state of one relayed consumer stream.
 struct Relay {
     gateway: Arc<Gateway>,
     topic: TopicName,
     metadata: MetadataMap,
     request: ReceiveRequest,
-    /// That of the broker which serves the topic now.
+    /// The topic's current owner and the stream from it, if one is open.
     open: Option<(NodeId, Streaming<Bytes>)>,
-    /// When it is given up if nobody does.
+    /// When the relay fails if it still has no open stream.
     until: Instant,
     has_ended: bool,
 }
 
-/// The messages that `request` asks for, if another broker has them and the caller may.
+/// Returns a relayed stream for `request`, or `None` if the local handler must answer, for example
+/// because the topic is local or the caller is not authorized.
 pub fn relay(gateway: &Arc<Gateway>, request: &Request<ReceiveRequest>) -> Option<Messages> {
     if !gateway.catalog.in_cluster() || was_handed_on(request.metadata()) {
         return None;
@@ -127,7 +127,7 @@ impl Relay {
                         {
                             return self.end(status);
                         }
-                        // Its broker ends or has died, or the topic has moved.
+                        // The owner is stopping or has died, or the topic has moved.
                         ended => {
                             (self.open, self.until) = (None, Instant::now() + HOLD);
                             match ended {
@@ -153,14 +153,14 @@ impl Relay {
         Some(Err(status))
     }
 
-    /// Opens the stream where the topic is served now.
+    /// Opens the stream at the topic's current owner.
     async fn reopen(&mut self) -> Result<(), Status> {
         let view = self.gateway.catalog.view();
         let place = Place::of(&self.gateway, &view, &self.topic, PATH);
         drop(view);
         let (owner, url) = match place {
             Place::There(owner, url) => (owner, url),
-            // It has come here meanwhile; the way is the same.
+            // The topic has moved to this broker; relay through its own client port.
             Place::Here => (self.gateway.catalog.node(), self.gateway.broker_url.clone()),
             Place::Nowhere(why) => return Err(lost(&why)),
         };

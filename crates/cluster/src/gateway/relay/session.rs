@@ -1,6 +1,7 @@
-//! Opens a native session at another broker on behalf of a client.
+//! Opens a native protocol session at another broker on behalf of a client.
 //!
-//! The client's token goes along, so the other broker authorizes the client and applies its quotas.
+//! The client's token is forwarded, so the other broker authorizes the client and applies its
+//! quotas.
 
 use crate::gateway::{Gateway, Place, carried};
 use danube_broker_access::guard;
