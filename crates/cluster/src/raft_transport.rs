@@ -1,8 +1,9 @@
-//! How letters get from one broker to another: by gRPC, at a port of their own.
+//! gRPC transport for Raft and catalog RPCs, on a dedicated port.
 //!
-//! All of this runs on the thread of the consensus, so that no message traffic delays it.
+//! It runs on the consensus thread, so that message traffic cannot delay it.
 //!
-//! Law: where tokens are asked for, nobody without the cluster's secret has a word in its catalog.
+//! Invariant: when authentication is enabled, only callers that have the cluster's secret can send
+//! these RPCs.
 
 use crate::client::Links;
 use crate::peer_guard::PeerGuard;
@@ -21,7 +22,7 @@ use tokio::net::TcpListener;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The way to other brokers.
+/// Sends Raft and catalog RPCs to other brokers.
 pub(crate) struct RaftTransport(pub(crate) Arc<Links>);
 
 impl Peers for RaftTransport {
@@ -50,7 +51,7 @@ fn unsent(address: &str, why: String, is_refused: bool) -> Unsent {
 }
 
 fn stranger(address: &str, why: &str) -> Unsent {
-    // What follows the reason is advice for clients.
+    // Drop the text after the semicolon, which is advice meant for clients.
     let why = why.split_once(';').map_or(why, |(why, _)| why);
     let why = format!(
         "this broker and the one at {address} do not trust each other ({why}); start all with the same --auth-mode, and the same \
@@ -59,7 +60,7 @@ fn stranger(address: &str, why: &str) -> Unsent {
     Unsent { is_refused: false, why }
 }
 
-/// Takes in what others ask.
+/// Returns a function that starts the server for incoming Raft RPCs on the runtime that calls it.
 pub(crate) fn serve(
     listener: TcpListener,
     tls: Option<TlsServer>,
@@ -75,7 +76,7 @@ async fn run(
     guard: PeerGuard,
     desk: Post,
 ) {
-    // From here on it belongs to the runtime of this thread.
+    // Register the listener with the consensus thread's runtime.
     let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
     let (listener, address) = match bound {
         Ok(bound) => bound,

@@ -1,8 +1,10 @@
-//! What only this broker's disk has of topics that failed over is published again when it is back.
+//! When a broker returns after a failover, republishes the messages that exist only on its disk
+//! (the unreplicated suffix).
 //!
-//! Those messages come after newer ones, with new offsets and the attribute `x-recovered-from`.
+//! They are appended after newer messages, with new offsets and the attribute `x-recovered-from`.
 //!
-//! Law: the disk keeps a tail until its topic's owner has all of it. A crash in between publishes it twice.
+//! Invariant: a suffix stays on disk until the topic's new owner has all of it. A crash during
+//! recovery can publish duplicates.
 
 use crate::background::AGAIN;
 use crate::transfer::Transfers;
@@ -30,7 +32,7 @@ pub struct SuffixRecovery {
     pub transfers: Arc<Transfers>,
 }
 
-/// Topics that are recovered at a time, and what is sent at once of each.
+/// Maximum number of topics recovered concurrently.
 const TOPICS_MAX: usize = 32;
 const PART: ReadLimit = ReadLimit { records_max: 1_000, bytes_max: 1 << 20 };
 
@@ -38,8 +40,8 @@ fn tails(view: &Catalog, node: NodeId) -> impl Iterator<Item = (TopicId, Tail)> 
     view.broker(node).into_iter().flat_map(|me| &me.tails).map(|(id, tail)| (*id, *tail))
 }
 
-/// Whether a message that ended as a dead letter on this disk comes back as one. A topic whose writes wait for the store is
-/// not recovered.
+/// Returns whether recovery also restores the topic's dead letters. It does not if writes to one of
+/// its dead-letter topics wait for remote storage, because such topics are not recovered.
 fn recovers_dead_letters(view: &Catalog, topic: &Topic) -> bool {
     let policies = topic.subscriptions.values().filter_map(|it| it.failure_policy.as_ref());
     let mut letters = policies.filter_map(|it| view.topic(it.dead_letter_topic.as_ref()?));
@@ -47,10 +49,11 @@ fn recovers_dead_letters(view: &Catalog, topic: &Topic) -> bool {
 }
 
 impl SuffixRecovery {
-    /// Recovers whatever the catalog says that this broker has; never ends.
+    /// Recovers each unreplicated suffix that the catalog records for this broker. Never returns.
     pub async fn run(self: Arc<Self>) {
         let node = self.catalog.node();
-        // Where each goes on after a try that failed. Offsets only grow, so what an earlier tail has left here does no harm.
+        // The offset at which each topic resumes after a failed attempt. Offsets only grow, so an
+        // entry left by an earlier suffix is harmless.
         let mut reached: BTreeMap<TopicId, Offset> = BTreeMap::new();
         loop {
             self.catalog.until(|view| tails(view, node).next().is_some()).await;
@@ -80,19 +83,21 @@ impl SuffixRecovery {
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
-    /// Publishes what the topic's owner lacks, from `next` on.
+    /// Republishes the messages that the topic's new owner lacks, starting at `next` and advancing
+    /// it.
     async fn recover(&self, id: TopicId, next: &mut Offset) -> Result<TopicId, Fault> {
         let (view, node) = (self.catalog.view(), self.catalog.node());
         let (Some((name, topic)), Some(tail)) = (view.topic_by_id(id), view.tail(node, id)) else {
             return Ok(id);
         };
         let log = self.store.topic(id, topic.epoch);
-        // A broker that was only paused or cut off has served it until now.
+        // If this broker was only paused or partitioned, it may still be serving the topic; stop
+        // that first.
         self.topics.assign(id, topic.owner).await;
         let Some(from) = tail.unshipped_from else { return Ok(id) };
         *next = from.max(*next);
         if recovers_dead_letters(&view, topic) {
-            // A job that a worker has finished here is not run again.
+            // Skip finished messages, so that a job completed here does not run again.
             *next = self.transfers.first_needed(&log).max(*next);
         }
         loop {
@@ -108,7 +113,8 @@ impl SuffixRecovery {
                 message
                     .attributes
                     .insert(header::RECOVERED_FROM.into(), format!("{node}:{offset}"));
-                // The heir has not had the note of this firing either, and has made up for it.
+                // Skip messages produced by a schedule: the successor has no record of that run
+                // either, and has already repeated it.
                 let is_firing = record.attribute(SCHEDULE).is_some()
                     && record.attribute(header::ORIGINAL_TOPIC).is_none();
                 Ok((!is_firing).then(|| record::encode_trusted(record.producer_id(), &message)))

@@ -1,6 +1,7 @@
-//! What brokers that were removed have left in the shared store: it is marked at their removal, and the leader deletes it later.
+//! Cleans up the logs that removed brokers leave in remote storage. A log is marked when its broker
+//! is removed, and the leader deletes it later.
 //!
-//! Law: nothing goes of a broker that the catalog knows.
+//! Invariant: the log of a broker that is still in the catalog is never deleted.
 
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage;
@@ -9,9 +10,9 @@ use danube_core::NodeId;
 use danube_tier::Store;
 use std::time::{Duration, SystemTime};
 
-/// Pause between two looks.
+/// Interval between scans for retired logs.
 const LOOK: Duration = Duration::from_mins(10);
-/// How long whoever removes a broker waits for the store.
+/// How long a broker removal waits for remote storage to accept the retirement marker.
 const MARK_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Failed = Box<dyn std::error::Error + Send + Sync>;
@@ -20,7 +21,8 @@ fn store_of(storage: &Storage, broker: NodeId) -> Result<Store, Failed> {
     Ok(storage::place(storage, broker)?.open()?)
 }
 
-/// Marks the log of a broker that was just removed; where it stays instead, a sentence that says so.
+/// Marks the log of a just-removed broker for deletion. Returns a warning for the operator if
+/// marking fails.
 pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
     let storage = catalog.view().storage()?.clone();
     let marked =
@@ -30,7 +32,7 @@ pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
     Some(format!("what it has in the shared store stays until somebody deletes it: {why}"))
 }
 
-/// Deletes them whenever this broker leads; never ends.
+/// Periodically deletes the logs of removed brokers while this broker is the leader. Never returns.
 pub async fn run(catalog: CatalogClient) {
     loop {
         tokio::time::sleep(LOOK).await;

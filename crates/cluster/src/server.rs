@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The parts of a broker that answer other brokers.
+/// The gRPC service that handles RPCs from other brokers.
 pub struct PeerService<S> {
     pub topics: Arc<Topics>,
     pub transfers: Arc<Transfers>,

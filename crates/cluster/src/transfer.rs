@@ -1,11 +1,12 @@
-//! Topics go to another broker with all they have.
+//! Moves a topic, with its messages and subscription state, to the broker that the catalog has
+//! chosen.
 //!
-//! Their owner sends what they have while it goes on to serve them; only for the last part nobody does, and calls wait. Then it
-//! releases the topic, which belongs to the other broker from that moment on. What this leaves to others: which topic goes
-//! where (the catalog), and what a log takes over (the store).
+//! The owner copies the log while it keeps serving the topic, suspends the topic for the last part
+//! only, and then releases it in the catalog. A failed move leaves the topic with its owner. The
+//! next attempt resumes from what has arrived, and parts of earlier attempts are rejected from then
+//! on.
 //!
-//! Law: an owner serves its topic until the catalog says that another one has it. Whoever fails in between leaves the topic
-//! where it was. The next attempt goes on with what has arrived, and from its begin on no part of an earlier one is taken.
+//! Invariant: ownership changes only when the catalog commits the release.
 
 use crate::background::blocking;
 use crate::client::Peers;
@@ -33,18 +34,21 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Topics that move at a time.
+/// Maximum number of topics that this broker sends concurrently.
 const MOVES_MAX: usize = 16;
-/// Bytes of a log that are sent at once: first, and at most. They double with each part, so that some pass a slow or lossy link.
+/// Initial and maximum size of a transferred part, in bytes. The size starts small and doubles with
+/// each part, so that a slow or lossy link still makes progress.
 const PART_BYTES: [usize; 2] = [LAST_BYTES, 4 << 20];
-/// A topic stops for what is left once that is less, in bytes.
+/// A moving topic is suspended for the final copy once a catch-up part is no larger than this many
+/// bytes.
 const LAST_BYTES: usize = 256 << 10;
-/// Parts that are sent while a topic is served: whoever writes faster than that is stopped for the rest.
+/// Maximum number of parts sent while a topic is still served. If producers outpace the copy for
+/// that long, the topic is suspended for the rest.
 const PARTS_MAX: usize = 10_000;
-/// Pauses before a move that failed is tried again: the first, and the longest.
+/// Initial and maximum backoff before a failed move is retried.
 const AGAIN: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
 
-/// The topics of this broker that go or come.
+/// Sends topics to other brokers and receives topics from them.
 pub struct Transfers {
     catalog: CatalogClient,
     store: Arc<Store>,
@@ -53,40 +57,42 @@ pub struct Transfers {
     incarnation: Incarnation,
     stopping: CancellationToken,
 
-    /// Those that are to go.
+    /// Topics for which a sending task is running.
     going: Mutex<BTreeSet<TopicId>>,
 
-    /// Those of which something has come. Whoever forgets a log decides so under this lock, by the catalog of that moment, so
-    /// that he never hits a newer copy.
+    /// Topics being received. A log is discarded only under this lock and after checking the
+    /// current catalog, so that a newer copy is never discarded by mistake.
     coming: Mutex<HashMap<TopicId, Coming>>,
     places: Semaphore,
     attempts: AtomicU32,
 }
 
-/// The copy of a topic that is not this broker's yet.
+/// The partial copy of a topic that this broker does not own yet.
 struct Coming {
     log: TopicLog,
     epoch: Epoch,
-    /// The one whose parts are taken; see [`LogPart::attempt`].
+    /// The only attempt whose parts are accepted; see [`LogPart::attempt`].
     attempt: u64,
-    /// Whether it has nothing but whole parts of messages. Locked while a part is written.
+    /// Whether the copy holds only complete message parts, so that a later attempt can resume it.
+    /// Locked while a part is written.
     may_go_on: Arc<tokio::sync::Mutex<bool>>,
 }
 
-/// An attempt to move a topic.
+/// One attempt to send a topic to another broker.
 struct Going<'a> {
     transfers: &'a Transfers,
     name: TopicName,
     topic: Topic,
     to: NodeId,
     attempt: u64,
-    /// The offset that follows on what has arrived.
+    /// The first offset that the target broker does not have yet.
     next: Offset,
     part_bytes: usize,
 }
 
 impl Going<'_> {
-    /// The topic, if it is this broker's and is to be another one's.
+    /// Returns a new attempt if this broker owns the topic and the catalog has scheduled it to
+    /// move.
     fn of(transfers: &Transfers, id: TopicId) -> Option<Going<'_>> {
         let view = transfers.catalog.view();
         let (name, topic) = view.topic_by_id(id)?;
@@ -96,7 +102,8 @@ impl Going<'_> {
         Some(Going { transfers, name, topic, to, attempt: 0, next, part_bytes })
     }
 
-    /// Whether the catalog still has this very move.
+    /// Returns whether the catalog still schedules this move, with the same epoch, assignment time
+    /// and target.
     fn is_pending(&self) -> bool {
         let which = |it: &Going<'_>| (it.topic.epoch, it.topic.assigned_at, it.to);
         Going::of(self.transfers, self.topic.id).is_some_and(|now| which(&now) == which(self))
@@ -129,8 +136,8 @@ impl Going<'_> {
         Ok(())
     }
 
-    /// Sends what has not arrived. All of it, unless the topic `is_served`: then until little comes while a part is sent, or
-    /// whoever writes is too fast.
+    /// Sends the messages that the target lacks. While the topic `is_served`, stops once the copy
+    /// has nearly caught up or `PARTS_MAX` parts have been sent.
     async fn rest(&mut self, log: &TopicLog, is_served: bool) -> Result<(), Fault> {
         for parts in 1.. {
             let bounds = log.bounds();
@@ -152,7 +159,7 @@ impl Going<'_> {
         Ok(())
     }
 
-    /// The offset that follows on what the other broker has with it.
+    /// Sends one part and returns the next offset that the target broker expects.
     async fn part(&self, part: LogPart) -> Result<Offset, Fault> {
         let Going { transfers, topic, to, attempt, .. } = self;
         let epoch = topic.epoch.0.saturating_add(1);
@@ -164,7 +171,8 @@ impl Going<'_> {
             .map(|taken| Offset(taken.next))
     }
 
-    /// Gives the topic up. Nobody may use it before it is known whether the other broker has it.
+    /// Commits the handover to the catalog, retrying until the outcome is known. The topic must
+    /// stay suspended until then, because the target may already own it.
     async fn release(&self) {
         let Going { transfers, name, topic, to, .. } = self;
         let mut revisions = transfers.catalog.watch();
@@ -184,7 +192,7 @@ impl Going<'_> {
     }
 }
 
-/// Reads about `bytes` of a log, for another one.
+/// Reads about `bytes` of encoded frames from a topic's log, for appending to another log.
 pub(crate) async fn copy(log: &TopicLog, from: Offset, bytes: usize) -> Result<Copied, Fault> {
     let (tell, told) = oneshot::channel();
     log.copy(from, bytes, move |copied: Result<_, ReadError>| drop(tell.send(copied)));
@@ -192,7 +200,7 @@ pub(crate) async fn copy(log: &TopicLog, from: Offset, bytes: usize) -> Result<C
     Ok(copied?)
 }
 
-/// Adds what was copied of another log.
+/// Appends frames read from another log.
 pub(crate) async fn paste(log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
     let log = log.clone();
     blocking(move || log.take(&frames)).await?.map_err(|error| Fault::retry(error.to_string()))
@@ -235,7 +243,8 @@ impl Transfers {
         }
     }
 
-    /// Sees to it that a topic which is to move does so, whatever fails meanwhile.
+    /// Starts a task that retries the topic's move until it completes or is cancelled, unless one
+    /// is already running.
     fn send(self: &Arc<Self>, id: TopicId) {
         if !self.going.lock().insert(id) {
             return;
@@ -248,7 +257,7 @@ impl Transfers {
                 () = transfers.keep_sending(id) => {}
             }
             transfers.going.lock().remove(&id);
-            // It may have been sent on again while this was about to end.
+            // Another move may have been scheduled while this task was finishing.
             if !stopping.is_cancelled() && Going::of(&transfers, id).is_some() {
                 transfers.send(id);
             }
@@ -269,7 +278,7 @@ impl Transfers {
                     }
                     let Going { name, to, .. } = &going;
                     tracing::warn!(topic = %name, %to, %fault, "a topic cannot move yet; it is tried again");
-                    // Somebody may call it off.
+                    // Back off, but wake early if the move is cancelled.
                     let until = Instant::now() + pause;
                     while let Ok(Ok(())) = timeout_at(until, revisions.changed()).await {
                         if !going.is_pending() {
@@ -282,7 +291,8 @@ impl Transfers {
         }
     }
 
-    /// The first offset that is worth a copy: a topic that drops what is finished needs nothing below its cursors.
+    /// Returns the first offset that must be copied. A topic that deletes finished messages needs
+    /// nothing below its lowest cursor.
     pub(crate) fn first_needed(&self, log: &TopicLog) -> Offset {
         let (view, start) = (self.catalog.view(), log.bounds().start);
         let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
@@ -292,12 +302,13 @@ impl Transfers {
         cursors.min().filter(|_| drops).map_or(start, |cursor| cursor.max(start))
     }
 
-    /// Takes what another broker sends of its topic.
+    /// Stores one part of a topic that another broker is moving here.
     pub(crate) async fn take(&self, part: LogPart) -> Result<PartTaken, Fault> {
         let (id, node) = (TopicId(part.topic), self.catalog.node());
         let taken = |log: &TopicLog| PartTaken { next: log.bounds().next.0 };
         if part.is_first {
-            // Who sends may have slept since the topic was his.
+            // The sender may have been paused and lost the topic, so check against an up-to-date
+            // catalog.
             self.catalog.meta().catch_up().await?;
             let comes = |topic: &Topic| {
                 topic.moving_to == Some(node) && topic.epoch.0.saturating_add(1) == part.epoch
@@ -310,27 +321,32 @@ impl Transfers {
             Some((it.log.clone(), writing?.ok()?))
         });
         let view = self.catalog.view();
-        // During a failover the log that comes is the copy from the store.
+        // Reject parts once the move is no longer scheduled: during a failover the incoming log is
+        // filled from remote storage.
         let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
         let (Some((log, mut may_go_on)), Some((_, topic))) = (coming, topic) else {
             return Err(Fault::retry("it has restarted, or the move was called off; begin anew"));
         };
-        // The lock goes along, as the write outlasts a call that breaks.
+        // Move the lock into the closure, because the write continues even if the RPC is cancelled.
         let write = move || {
             let written = log.take(&part.frames);
             *may_go_on &= written.is_ok() && !part.is_last;
             written.map(|()| taken(&log))
         };
         let taken = blocking(write).await?.map_err(|error| Fault::retry(error.to_string()))?;
-        // The sender is about to forget the topic, and this machine may be lost right after that.
+        // The sender is about to delete its copy, so upload this one in case this machine is lost
+        // right afterwards.
         if topic.persistence().needs_store() {
             wait_until_uploaded(&self.store).await?;
         }
         Ok(taken)
     }
 
-    /// The log of a topic that `comes` here, in the epoch that begins with this broker. It is empty, unless an earlier `attempt` of the
-    /// same incarnation has left something to go on with: a start may cost the sender the end of its log. Attempt 0 never goes on.
+    /// Returns the local log for an incoming topic, in the topic's next epoch. Fails unless
+    /// `is_expected` accepts the topic's catalog entry.
+    ///
+    /// The log is empty unless it resumes an earlier attempt by the same incarnation of the sender;
+    /// a restarted sender may have lost the end of its log. Attempt 0 never resumes.
     pub(crate) fn begin(
         &self,
         id: TopicId,
@@ -363,12 +379,13 @@ impl Transfers {
         Ok(log)
     }
 
-    /// Forgets what the log has of a topic that is another broker's, unless it is on its way here or has a tail to recover.
+    /// Discards the local log of a topic that another broker owns, unless the topic is coming to
+    /// this broker or has an unreplicated suffix to recover.
     pub(crate) async fn forget_foreign_log(&self, id: TopicId) -> Result<(), Fault> {
         if !self.store.has(id) {
             return Ok(());
         }
-        // Branches that were made until now share what is here.
+        // Existing branches share this log's data, so complete them first.
         self.topics.finish_branches_of(id).await?;
         let mut coming = self.coming.lock();
         let (view, node) = (self.catalog.view(), self.catalog.node());

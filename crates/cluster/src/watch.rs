@@ -1,9 +1,10 @@
-//! Who of the cluster is away: the one that leads has heard of everybody, and has the catalog say so.
+//! Failure detection: the Raft leader tracks heartbeats and declares unresponsive brokers dead in
+//! the catalog, which then reassigns their topics.
 //!
-//! A process that has ended refuses connections, which shows at once; a machine that is silent may only be slow, and gets more
-//! time. What this leaves to others: what becomes of the topics (the catalog decides).
+//! Refused connections mean that the process has exited and are acted on quickly; a silent machine
+//! may only be slow and gets more time.
 //!
-//! Law: nobody is given up before a new leader has had time to hear of him.
+//! Invariant: a new leader declares no broker dead before it has had time to hear from it.
 
 use danube_broker_node::{Availability, CatalogClient, mark_alive};
 use danube_broker_telemetry::Clock;
@@ -15,15 +16,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// How often somebody looks.
+/// Interval between liveness checks.
 const LOOK: Duration = Duration::from_millis(100);
-/// Once in so many looks all topics of those who are away are looked at: an heir may have gone, or come.
+/// Once in this many checks, the topics of dead brokers are reconsidered, because the available
+/// successors may have changed.
 const LOOKS_FOR_ORPHANS: u32 = 20;
-/// A broker is away after so long where so many connections in a row were refused.
+/// A broker is declared dead after this many milliseconds of silence if it also refused
+/// `REFUSED_CONNECTIONS_MIN` connections in a row.
 const REFUSED_MS: u64 = 300;
 const REFUSED: u32 = 3;
 
-/// Watches; never ends.
+/// Runs the failure detector. Never returns.
 pub async fn run(catalog: CatalogClient, availability: Arc<Availability>) {
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -50,7 +53,8 @@ async fn look(meta: &Meta, availability: &Availability, for_orphans: bool) -> Re
         return mark_alive(meta).await;
     }
     for broker in away(meta).await?.into_iter().filter(|broker| is_due(*broker)) {
-        // A leader that was frozen has heard of nobody, and does not know yet that it is none any more.
+        // A leader that was frozen has missed all heartbeats and may have been deposed, so confirm
+        // with a quorum first.
         meta.catch_up().await?;
         if !away(meta).await?.contains(&broker) {
             continue;
@@ -69,7 +73,7 @@ async fn give_up(meta: &Meta, broker: NodeId) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Of whom nothing is heard; nobody, unless this broker leads.
+/// Returns the brokers that appear dead. Empty unless this broker is the leader.
 async fn away(meta: &Meta) -> Result<Vec<NodeId>, Fault> {
     let members = meta.led_members().await?.into_iter().flatten();
     Ok(members.filter(is_away).map(|member| member.node).collect())

@@ -11,7 +11,7 @@ use futures::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, Streaming};
 
-/// Calls of one tunnel that the owner works on at a time.
+/// Maximum number of calls from one tunnel that are handled concurrently.
 const SERVED_MAX: usize = 16_384;
 
 pub(super) fn answers<S: ProducerService + ConsumerService + Clone>(

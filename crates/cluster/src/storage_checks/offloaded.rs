@@ -1,7 +1,8 @@
-//! Files of the brokers' logs that are in the shared store only: those that have left a disk, and those that an heir has
-//! not fetched yet.
+//! Checks for segments that exist only in remote storage: offloaded ones, and adopted ones that
+//! have not been downloaded yet.
 //!
-//! Law: the log is given another store, or none, only once every broker has said that it has no such file.
+//! Invariant: remote storage is replaced or disabled only after every broker has reported that it
+//! has no such segment.
 
 use super::StorageChecks;
 use danube_core::{Fault, NodeId};
@@ -9,7 +10,8 @@ use danube_wire::peer::Empty;
 use futures::future::try_join_all;
 
 impl StorageChecks {
-    /// Refuses to do without the present store while any broker needs it, or cannot be asked.
+    /// Fails if any broker has segments that exist only in the current remote storage, or cannot be
+    /// reached.
     pub async fn check_no_offloaded_segments(&self) -> Result<(), Fault> {
         let view = self.catalog.view();
         let own = self.catalog.node();
