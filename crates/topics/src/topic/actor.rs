@@ -1,11 +1,10 @@
 //! The actor that owns one topic partition.
 //!
-//! It works in turns. A turn takes what waits in the mailbox and what happened outside, runs every
-//! decision to its end, and then sends off what it collected: one append for all its publishes,
-//! one progress record for all its acks. That is what makes a busy topic cheap, and an idle one
-//! costs nothing.
+//! The actor works in turns. A turn drains the mailbox, handles external events, and then flushes
+//! its output in one batch, such as one progress record for all acks. Batching keeps a busy topic
+//! cheap, and an idle topic uses no CPU.
 //!
-//! Law: a turn never waits. Everything slow is started in it and wakes the actor when it is done.
+//! Invariant: a turn never blocks. It only starts slow work, which wakes the actor on completion.
 
 use super::describe::{ConsumerDescription, TopicDescription};
 use super::dispatch::{Dispatch, Refusal};
@@ -38,10 +37,10 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::task::coop::consume_budget;
 
-/// How old the topic's gauges may be.
+/// Maximum delay between a turn and the update of the topic's gauges.
 pub(super) const MEASURE_DELAY_MS: u64 = 1_000;
 
-/// A consumer that may open a stream.
+/// An attached consumer, which may open a stream.
 struct Consumer {
     name: ConsumerName,
     subscription: SubscriptionName,
@@ -55,14 +54,16 @@ pub(super) struct TopicActor {
     dispatch: Box<dyn Dispatch>,
     consumers: SmallMap<ConsumerId, Consumer>,
     measured: Measured,
-    /// When the gauges are brought up to date; `None` while they are.
+    /// Time of the next gauge update; `None` while the gauges are current.
     measure_at: Option<Tick>,
-    /// What a turn touches, as it was a second ago at most while the topic is busy.
+    /// Cache lines to prefetch before a turn. Refreshed about once a second while the topic is
+    /// busy.
     footprint: Footprint<20>,
 }
 
 impl Drop for TopicActor {
-    /// Also after a panic nobody waits for it: a request that is dropped is answered.
+    /// Closes the mailbox, so that callers with queued requests get an error instead of hanging,
+    /// even after a panic.
     fn drop(&mut self) {
         self.shared.mailbox.close();
     }
@@ -107,7 +108,7 @@ impl TopicActor {
         }
     }
 
-    /// Works until it is told to end; answers who was attached.
+    /// Runs turns until the actor is signalled to stop. Returns the consumers that were attached.
     pub(super) async fn run(&mut self) -> Vec<ConsumerId> {
         let signals = Arc::clone(&self.shared.signals);
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -120,7 +121,8 @@ impl TopicActor {
             self.shared.vitals.rest(deadline.is_none());
             signals.set_turn_ahead(self.measure_at.is_some());
             signals.set_waiting(true);
-            // One that is early does no harm, and to move it at every turn would.
+            // Re-arm the timer only when the deadline moves earlier. An early wake-up is harmless;
+            // resetting on every iteration is expensive.
             if let Some(at) = deadline
                 && armed.is_none_or(|armed| armed > at)
             {
@@ -145,14 +147,15 @@ impl TopicActor {
                     continue;
                 }
             }
-            // Before anybody is answered, who would then let go of the topic.
+            // Mark the topic active before replying: a caller that has its reply may drop the last
+            // pinning handle.
             self.shared.vitals.rest(false);
             self.shared.metrics.turn(by_timer);
             self.turn(self.shared.mailbox.take());
-            // One that always has something to do lets the others have their turns.
+            // Yield, so that a constantly busy topic does not starve other tasks.
             consume_budget().await;
         };
-        // What was asked before is done; what comes later finds the mailbox closed, and goes to the
+        // Handle the requests already queued. Later ones find the mailbox closed and go to the
         // topic's next actor.
         self.turn(self.shared.mailbox.close());
         self.end_streams(why);
@@ -171,7 +174,7 @@ impl TopicActor {
         self.measure(now);
     }
 
-    /// Brings the gauges up to date, though not at every turn of a busy topic.
+    /// Updates the topic's gauges, at most once per [`MEASURE_DELAY_MS`].
     fn measure(&mut self, now: Tick) {
         match self.measure_at {
             Some(at) if at <= now => {
@@ -245,7 +248,7 @@ impl TopicActor {
             Message::CatalogChanged => self.follow(now),
             Message::Seek { subscription, to, before, reply } => {
                 if let Some(old) = self.dispatch.seek(now, &subscription, to, reply) {
-                    // Whoever asked may have gone away.
+                    // The caller may have dropped the receiver.
                     let _ = before.send(old);
                 }
             }
@@ -259,7 +262,8 @@ impl TopicActor {
 
     fn on_tasks(&mut self, now: Tick, call: TaskCall) {
         if let TaskCall::Interrupted { .. } = call {
-            // Who has cancelled is answered once that holds here, however far behind the news of the catalog is.
+            // Apply the cancellation before replying, even if the catalog change notification has
+            // not arrived yet.
             self.follow(now);
         }
         let name = |id| self.consumers.get(&id).map(|it| it.name.to_string());
@@ -268,16 +272,16 @@ impl TopicActor {
         });
     }
 
-    /// Brings settings and subscriptions up to the catalog.
+    /// Applies the topic's current settings, cancellations and subscriptions from the catalog.
     fn follow(&mut self, now: Tick) {
         let view = self.shared.deps.catalog.view();
-        // One that is gone is about to end.
+        // If the topic was deleted, this actor is about to stop.
         let Some((_, record)) = view.topic_by_id(self.shared.topic.id) else { return };
         self.shared.entrance.settings_changed();
         self.dispatch.cancel(now, &record.cancelled);
         self.dispatch.settings_changed(now);
         for (name, id) in self.dispatch.subscriptions() {
-            // One that was made again is another one.
+            // A subscription that was deleted and recreated has a new id.
             if record.subscriptions.get(&name).is_none_or(|known| known.id != id) {
                 self.unsubscribed(&name);
             }
@@ -303,7 +307,7 @@ impl TopicActor {
         let count = batch.batch.len() as u64;
         match self.shared.entrance.admit(now, batch.producer, name, count) {
             Ok(()) => self.dispatch.publish(batch),
-            // It is closed only after this actor has ended.
+            // Unreachable in practice: admission closes only after this actor has stopped.
             Err(Turned::Away) => {}
             Err(Turned::Down(fault)) => (batch.done)(Err(BatchFault::Fault(fault))),
         }
@@ -372,7 +376,7 @@ impl TopicActor {
         wish: Subscribe,
         record: &catalog::Subscription,
     ) -> Result<ConsumerId, Fault> {
-        // Somebody else may have come in while the catalog was being asked.
+        // Check again: another consumer may have attached during the catalog update.
         let id = self.admit(now, &wish)?;
         self.dispatch.attach(now, id, &wish, record);
         let Subscribe { subscription, consumer: name, key_filters, pattern, .. } = wish;
@@ -390,7 +394,7 @@ impl TopicActor {
         })
     }
 
-    /// Opens the stream of a consumer that is attached, or was before the last restart.
+    /// Opens the stream of a consumer that is attached, or was attached before the last restart.
     fn open(&mut self, now: Tick, consumer: ConsumerId, wire: Wire) -> Result<OpenedStream, Fault> {
         let known = self.known(consumer)?;
         let (subscription, filters) = (known.subscription.clone(), known.key_filters.clone());
@@ -419,7 +423,8 @@ impl TopicActor {
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
     }
 
-    /// Removes a subscription that nobody has used for too long, here and from the catalog.
+    /// Removes a subscription that has been idle for too long, from this actor and from the
+    /// catalog.
     fn expire(&mut self, subscription: SubscriptionName) {
         let is_listed = self.dispatch.subscriptions().iter().any(|(name, _)| *name == subscription);
         self.unsubscribed(&subscription);

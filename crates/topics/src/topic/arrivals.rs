@@ -1,11 +1,12 @@
-//! Busy topics with new messages, in line for their turn.
+//! The ready queue: busy topics that have new messages and wait for their actor to be woken.
 //!
-//! A turn for one message costs nearly what one for ten does, at the broker and at its consumer. So busy topics are woken a few at a
-//! time, and in between the runtime does whatever else there is. A broker with time to spare works the line off at once; in one
-//! without, messages gather in the topics that wait, and it gets more done the more it is asked for.
+//! An actor turn for one message costs nearly as much as a turn for ten, for both broker and
+//! consumer. Busy topics are therefore woken a few at a time, yielding to the runtime in between. A
+//! lightly loaded broker drains the queue at once; under load, messages accumulate in the queued
+//! topics, so batches grow and throughput rises.
 //!
-//! Law: a quiet topic, which would gather nothing, never waits. A busy one is in line at most once, and no longer than
-//! [`WAIT_MS_MAX`] and one round of the runtime.
+//! Invariant: a quiet topic is woken immediately. A busy topic is queued at most once, for no
+//! longer than [`WAIT_MS_MAX`] plus one scheduler round.
 
 use super::stream::Signals;
 use danube_broker_telemetry::Clock;
@@ -17,44 +18,47 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Topics that are woken in one round, for each thread that serves.
+/// Number of topics woken per scheduler round, per runtime worker thread.
 const AT_ONCE: usize = 8;
-/// From the arrival of a message until its topic is woken, however busy the broker is.
+/// Maximum time from the arrival of a message until its topic's actor is woken, regardless of load.
 const WAIT_MS_MAX: u64 = 50;
-/// Each batch makes a topic busy for [`WAIT_MS_MAX`] more, and so long at most: one that is published to in bursts gathers, too.
+/// Cap on how long a topic counts as busy after its last batch. Each batch adds [`WAIT_MS_MAX`], so
+/// bursty topics also benefit from batching.
 const BUSY_MS_MAX: u64 = 500;
 
-/// See the module documentation.
+/// Wakes the actors of topics that have new messages, pacing busy topics so that their messages are
+/// batched.
 pub(crate) struct Arrivals {
     line: Arc<Line>,
     _waking: AbortOnDropHandle<()>,
 }
 
-/// What the line knows of one topic.
+/// Per-topic state of the ready queue.
 #[derive(Debug, Default)]
 pub(super) struct Place {
-    /// The tick from which on it is quiet.
+    /// The tick at which the topic stops counting as busy.
     quiet_at: AtomicU64,
     is_taken: AtomicBool,
 }
 
 #[derive(Default)]
 struct Line {
-    /// Each with the time at which it may wait no more.
+    /// Queued topics, each with the deadline by which it must be woken.
     topics: Mutex<VecDeque<(Arc<Signals>, Tick)>>,
-    /// Rings for the first in line.
+    /// Notified when the queue becomes non-empty.
     bell: Notify,
 }
 
 impl Arrivals {
-    /// An empty line, and the task that works it off.
+    /// Creates an empty ready queue and spawns the task that drains it.
     pub(crate) fn start(clock: Clock) -> Arrivals {
         let line = Arc::<Line>::default();
         let waking = tokio::spawn(Arc::clone(&line).work_off(clock));
         Arrivals { line, _waking: AbortOnDropHandle::new(waking) }
     }
 
-    /// The log of a topic has more, which has come to the broker at `arrived`.
+    /// Schedules a wake-up for a topic whose log has grown. `arrived` is when the messages reached
+    /// the broker.
     pub(super) fn add(&self, topic: &Arc<Signals>, arrived: Tick) {
         if topic.listens() && self.line.add(topic, arrived) {
             self.line.bell.notify_one();
@@ -63,7 +67,7 @@ impl Arrivals {
 }
 
 impl Line {
-    /// Whether it is the first in line now.
+    /// Wakes a quiet topic or enqueues a busy one. Returns whether this made the queue non-empty.
     fn add(&self, topic: &Arc<Signals>, arrived: Tick) -> bool {
         let (Place { quiet_at, is_taken }, until) = (&topic.place, arrived.after_ms(WAIT_MS_MAX));
         let busy_ms = quiet_at.load(Ordering::Relaxed).saturating_sub(arrived.0);
@@ -90,7 +94,8 @@ impl Line {
         }
     }
 
-    /// Wakes the first `count`, and those that have waited long enough; whether more are in line.
+    /// Wakes the first `count` queued topics and all overdue ones. Returns whether any topics
+    /// remain queued.
     fn wake(&self, count: usize, now: Tick) -> bool {
         let mut topics = self.topics.lock();
         let overdue = topics.iter().take_while(|(_, until)| *until <= now).count();
@@ -99,7 +104,8 @@ impl Line {
         let has_more = !topics.is_empty();
         drop(topics);
         for (topic, _) in due {
-            // Before its turn, so that a message which that misses puts it in line again.
+            // Clear the flag before waking, so that a message that the turn misses enqueues the
+            // topic again.
             topic.place.is_taken.store(false, Ordering::SeqCst);
             topic.wake();
         }
@@ -113,7 +119,7 @@ mod tests {
     use std::future::poll_fn;
     use std::task::{Context, Waker};
 
-    /// The numbers of those that were woken since the last call.
+    /// Returns the indexes of the topics woken since the last call.
     fn woken(topics: &[Arc<Signals>]) -> Vec<usize> {
         let cx = Context::from_waker(Waker::noop());
         (0..topics.len()).filter(|at| topics[*at].poll_woken(&cx).is_ready()).collect()

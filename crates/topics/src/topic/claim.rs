@@ -1,9 +1,10 @@
-//! What a client says of messages that it was given: done, failed, or still at work.
+//! Settlements: a client's acks, nacks and lease extensions for delivered messages.
 //!
-//! The same for every wire: one that numbers its deliveries says which it means, and hears when it
-//! holds that one no more; the compatible wire cannot. What a claim does is the engine's decision.
+//! Both protocols use these types. The native protocol names the delivery attempt and learns when
+//! it is stale; the compatible API cannot. The subscription engine decides the effect of a
+//! settlement.
 //!
-//! Law: an outcome is told only when a restart would know of it.
+//! Invariant: an outcome is reported only after it is journaled.
 
 use super::message::Reply;
 use super::stream::Granted;
@@ -13,74 +14,77 @@ use danube_core::delivery::{Answer, AttemptId, Event, Park, REASON_LEN_MAX, Repo
 use danube_core::{ConsumerId, Fault, Offset};
 use std::sync::Arc;
 
-/// Most messages of the claims of one request.
+/// Maximum number of messages that one request may settle.
 pub(crate) const CLAIMED_LEN_MAX: u64 = 10_000;
 
-/// What a client says of a run of messages that it was given.
+/// A client's ack, nack or other disposition for a contiguous range of delivered messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
-    /// First offset meant.
+    /// First offset of the range.
     pub first: Offset,
-    /// One past the last offset meant.
+    /// Exclusive end of the range.
     pub end: Offset,
-    /// Which delivery of each is meant, where the wire can say so.
+    /// The delivery attempt being settled, if the protocol identifies attempts.
     pub attempt: Option<AttemptId>,
-    /// Where it cannot: over which connection the client has spoken.
+    /// The connection that sent the settlement, for protocols that do not identify delivery
+    /// attempts.
     pub connection: Option<Connection>,
     pub verdict: Verdict,
 }
 
-/// What has become of a message.
+/// What a client wants done with a delivered message: ack, nack, extend its lease, and so on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is done.
+    /// The message was processed.
     Ack,
-    /// It failed.
+    /// Processing of the message failed.
     Nack {
-        /// Shortest delay before it comes again, in milliseconds.
+        /// Minimum delay before redelivery, in milliseconds.
         delay_ms: Option<u64>,
-        /// The client's own words.
+        /// Failure reason supplied by the client.
         reason: Option<String>,
     },
-    /// It takes longer: so many milliseconds from now. 0 gives it back uncounted.
+    /// Extends the lease to `by_ms` milliseconds from now. 0 returns the message without counting
+    /// an attempt.
     Extend { by_ms: u64 },
-    /// It takes longer, and has come so far.
+    /// Reports the progress of a task that is still running.
     Report(Box<Report>),
-    /// It waits for a person.
+    /// Suspends the task until a person responds.
     Park(Box<Park>),
-    /// It goes on, with this answer.
+    /// Resumes a parked task with this response payload.
     Resume(Arc<[u8]>),
-    /// Of no message: the worker has spoken of all that it holds.
+    /// Signals that the worker has listed every task that it still holds. Applies to no particular
+    /// message.
     Reclaim(ConsumerId),
 }
 
-/// A wait as both wires say it: 0 is no timeout.
+/// Builds the disposition that parks a task. A `timeout_ms` of 0 means no timeout.
 pub fn park(reason: &str, timeout_ms: u64, default: Vec<u8>) -> Verdict {
     let timeout_ms = Some(timeout_ms).filter(|ms| *ms > 0);
     Verdict::Park(Box::new(Park { reason: words(reason), timeout_ms, default: default.into() }))
 }
 
-/// As much as is kept of what is said for people.
+/// Truncates human-readable text to at most `REASON_LEN_MAX` bytes, at a character boundary.
 pub fn words(text: &str) -> Arc<str> {
     text[..text.floor_char_boundary(REASON_LEN_MAX)].into()
 }
 
-/// What became of a claim.
+/// The result of applying one settlement (ack, nack or lease extension).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Messages of which the client holds this delivery no more; nothing changed for them.
+    /// Offsets whose delivery the client no longer holds; the settlement had no effect on them.
     pub stale: Vec<Offset>,
-    /// The shortest extension that was granted, in milliseconds.
+    /// The shortest lease extension that was granted, in milliseconds.
     pub held_ms: Option<u64>,
 }
 
 impl Claim {
-    /// Of one message, by a client that cannot say which delivery it means.
+    /// Creates a settlement of one message, for a client that cannot identify the delivery attempt.
     pub fn of(offset: Offset, verdict: Verdict) -> Claim {
         Claim { first: offset, end: offset.next(), attempt: None, connection: None, verdict }
     }
 
-    /// What the engine is told, message by message.
+    /// Returns one subscription engine event per message in the range.
     pub(super) fn events(&self) -> impl Iterator<Item = Event> {
         (self.first.0..self.end.0).map(|offset| self.event(Offset(offset)))
     }
@@ -101,7 +105,8 @@ impl Claim {
     }
 }
 
-/// Refuses claims that would keep a topic busy for too long.
+/// Rejects a request that settles more than [`SETTLED_LEN_MAX`] messages, which would occupy the
+/// topic's actor for too long.
 pub(super) fn check(claims: &[Claim]) -> Result<(), Fault> {
     let lens = claims.iter().map(|claim| claim.end.0.saturating_sub(claim.first.0));
     let len = lens.fold(0_u64, u64::saturating_add);
@@ -125,28 +130,29 @@ impl Outcome {
     }
 }
 
-/// Called once with what became of the claims of a request, from whatever thread knows. Dropped instead when the
-/// topic's actor fails or cannot be reached.
+/// Callback invoked once, on any thread, with the outcomes of a request's settlements. It is
+/// dropped without being called if the topic's actor fails or is unreachable.
 pub(crate) type Settling = Box<dyn FnOnce(Result<Few<Outcome>, Fault>) + Send>;
 
-/// Somebody who waits until the steps of this turn are safe.
+/// A reply or delivery that is deferred until the current actor turn's progress is journaled.
 pub(super) enum Waiting {
-    /// A cursor was put.
+    /// The reply to a request that moved a cursor.
     Moved(Reply<()>),
-    /// Claims were taken in.
+    /// The callback and outcomes of a settlement request.
     Claimed(Settling, Few<Outcome>),
-    /// Leases were granted to a worker.
+    /// Deliveries whose leases were granted to a worker.
     Granted(Granted),
 }
 
 impl Waiting {
-    /// Tells that the steps are safe, or why not.
+    /// Completes the deferred reply with the result of the journal write.
     pub(super) fn answer(self, result: Result<(), Fault>) {
-        // Whoever asked may have gone away.
+        // The caller may have dropped the receiver.
         match self {
             Waiting::Moved(reply) => drop(reply.send(result)),
             Waiting::Claimed(done, outcomes) => done(result.map(|()| outcomes)),
-            // A queue on a full disk is still to be worked off.
+            // Release even if the write failed, so that workers can drain a queue when the disk is
+            // full.
             Waiting::Granted(granted) => granted.release(),
         }
     }

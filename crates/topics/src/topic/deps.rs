@@ -1,4 +1,4 @@
-//! What a topic actor uses of the rest of the broker.
+//! The broker services that a topic actor depends on.
 
 use super::{Arrivals, TopicHandle, VolatileOffsets};
 use crate::cluster_hooks::BrokerLease;
@@ -16,18 +16,20 @@ use futures::future::BoxFuture;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
 
-/// The way from one topic to another.
+/// Lets a topic's actor reach other topics, for example to publish dead letters.
 pub(crate) trait Route: Send + Sync {
-    /// The actor that serves a topic now, which is loaded if need be; `None` when it was deleted.
+    /// Returns the topic's current actor, loading the topic if necessary; `None` if the topic was
+    /// deleted.
     fn served(&self, id: TopicId) -> BoxFuture<'_, Result<Option<TopicHandle>, Fault>>;
 
-    /// A topic whose messages go into this broker's log; without waiting.
+    /// Returns, without waiting, a topic that writes to this broker's log.
     fn neighbour(&self, name: &TopicName) -> Result<TopicHandle, Fault>;
 
-    /// Publishes to a topic, whichever broker serves it.
+    /// Publishes to a topic on whichever broker owns it.
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
 
-    /// The offsets of a topic that keeps nothing; the same ones when it is loaded again.
+    /// Returns the offset counter of a non-reliable topic. The counter survives unloading and
+    /// reloading the topic.
     fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets;
 }
 
@@ -43,7 +45,7 @@ pub(crate) struct TopicDeps {
     pub(crate) incarnation: Incarnation,
     /// This broker's URL, which the compatible API puts into message ids.
     pub(crate) broker_url: String,
-    /// One permit for each byte of publishes that wait for the log.
+    /// Memory budget for publishes that wait for the log: one permit per byte.
     pub(crate) publish_memory: Arc<Semaphore>,
     /// `None` on a standalone broker.
     pub(crate) lease: Option<Arc<dyn BrokerLease>>,
@@ -53,15 +55,16 @@ pub(crate) struct TopicDeps {
 }
 
 impl TopicDeps {
-    /// The way to other topics.
+    /// Returns the router through which other topics are reached.
     ///
     /// # Errors
-    /// `Retry`: the broker is gone.
+    /// `Retry` if the broker is shutting down.
     pub(super) fn route(&self) -> Result<Arc<dyn Route>, Fault> {
         self.route.upgrade().ok_or_else(|| Fault::retry("the broker is stopping; connect again"))
     }
 
-    /// The offsets of a topic that keeps nothing; the same ones when it is loaded again.
+    /// Returns the offset counter of a non-reliable topic. The counter survives unloading and
+    /// reloading the topic.
     pub(super) fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
         let route = self.route.upgrade();
         let anew = || VolatileOffsets::starting(self.incarnation);

@@ -1,10 +1,10 @@
-//! What `describe` and the metrics tell of a topic: plain values, made by the actor on request.
+//! Snapshots of a topic's state for `describe` and metrics, built by the topic's actor on request.
 
 use danube_core::delivery::Failing;
 use danube_core::name::ConsumerName;
 use danube_core::{ConsumerId, Offset, SubscriptionName, SubscriptionType, TopicPattern};
 
-/// A topic partition as it stands.
+/// A snapshot of a topic partition's state.
 #[derive(Debug, Clone)]
 pub struct TopicDescription {
     /// First offset that can still be read.
@@ -12,43 +12,45 @@ pub struct TopicDescription {
     /// Offset of the next message.
     pub next: Offset,
     pub subscriptions: Vec<SubscriptionDescription>,
-    /// Producers that are there.
+    /// Number of active producers.
     pub producers: usize,
 }
 
-/// A subscription as it stands.
+/// A snapshot of a subscription's state.
 #[derive(Debug, Clone)]
 pub struct SubscriptionDescription {
     pub name: SubscriptionName,
     pub kind: SubscriptionType,
-    /// First unfinished offset.
+    /// Offset of the subscription's first unacknowledged message.
     pub cursor: Offset,
-    /// Unfinished messages.
+    /// Number of messages that the subscription has not finished processing.
     pub backlog: u64,
     pub in_flight: u64,
     pub waiting_redelivery: u64,
     pub blocked: u64,
     pub consumers: Vec<ConsumerDescription>,
-    /// Deliveries that may be unsettled at a time; 0 where there is no such bound.
+    /// Maximum number of in-flight deliveries; 0 means unlimited.
     pub window_max: u32,
-    /// Messages skipped because nobody's key filter takes them.
+    /// Number of messages skipped because they match no consumer's key filter.
     pub unmatched: u64,
     /// Messages dropped since the topic was loaded.
     pub dropped: u64,
-    /// The first reason why nothing moves, in words.
+    /// Human-readable primary reason why the subscription is not making progress.
     pub why: String,
-    /// The same as a word; empty where nothing is kept.
+    /// Machine-readable code for why the subscription is not making progress; empty for a
+    /// non-reliable topic.
     pub why_code: &'static str,
-    /// Messages that failed and are not finished, those that block first; some of them.
+    /// A sample of messages that failed and are still unfinished. Those that block the subscription
+    /// come first.
     pub failing: Vec<Failing>,
 }
 
-/// A consumer as it stands.
+/// A snapshot of a consumer's state.
 #[derive(Debug, Clone)]
 pub struct ConsumerDescription {
     pub id: ConsumerId,
     pub name: ConsumerName,
-    /// Whether it has an open stream.
+    /// Whether the consumer has an open stream.
     pub connected: bool,
     pub in_flight: u64,
     pub key_filters: Vec<String>,

@@ -1,10 +1,9 @@
-//! The two ways in which a topic delivers, behind one face.
+//! The interface through which a topic's actor drives either delivery mode.
 //!
-//! [`ReliableTopic`](super::reliable::ReliableTopic) goes through the log and the subscription
-//! engine; [`FanoutTopic`](super::fanout::FanoutTopic) goes from memory to whoever listens. The
-//! actor knows only this face.
+//! [`ReliableTopic`](super::reliable::ReliableTopic) uses the log and the subscription engine;
+//! [`FanoutTopic`](super::fanout::FanoutTopic) delivers from memory to connected consumers.
 //!
-//! Law: no method waits. A method that starts something slow hears of it later through
+//! Invariant: no method blocks. The results of slow work are collected later by
 //! [`Dispatch::advance`].
 
 use super::claim::{Claim, Settling};
@@ -19,7 +18,8 @@ use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
 };
 
-/// What a topic can read: first offset kept, offset of the next message.
+/// A topic's readable offsets, from the oldest retained message up to the next offset to be
+/// assigned.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Range {
     pub(super) start: Offset,
@@ -29,27 +29,30 @@ pub(super) struct Range {
 /// Why a consumer may not attach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The subscription is exclusive, and this consumer holds it.
+    /// The subscription is exclusive, and the given consumer holds it.
     Held(ConsumerId),
-    /// The subscription has another type, and consumers.
+    /// The subscription has a different type and still has consumers.
     InUse(SubscriptionType),
 }
 
-/// How a topic delivers.
+/// A topic's delivery mode: reliable (through the log) or non-reliable (in-memory fan-out).
 pub(super) trait Dispatch: Send {
-    /// Takes messages that are not for a log.
+    /// Publishes a batch to a non-reliable topic. Reliable publishes bypass the actor and go
+    /// directly to the log.
     fn publish(&mut self, batch: PublishBatch);
 
-    /// Opens a producer that numbers its messages, which the topic has attached.
+    /// Opens an idempotent producer (one that sends sequence numbers) that is already attached to
+    /// the topic.
     fn open_producer(&mut self, producer: ProducerId, reply: Reply<OpenedProducer>);
 
-    /// What can be read now. A new subscription starts at its end.
+    /// Returns the range of readable offsets. A new subscription starts at its end.
     fn range(&self) -> Range;
 
-    /// Whether `consumer` may attach to `subscription`, as type `kind` or as the type that it has.
+    /// Checks whether `consumer` may attach to `subscription` with type `kind`, or with the
+    /// existing type if `kind` is `None`.
     ///
     /// # Errors
-    /// [`Refusal`]: somebody else is in the way.
+    /// [`AttachRefusal`] if another consumer conflicts with it.
     fn admit(
         &self,
         now: Tick,
@@ -58,10 +61,10 @@ pub(super) trait Dispatch: Send {
         kind: Option<SubscriptionType>,
     ) -> Result<(), Refusal>;
 
-    /// Whether there is a subscription of that name.
+    /// Returns whether the topic has a subscription with this name.
     fn has(&self, subscription: &SubscriptionName) -> bool;
 
-    /// Attaches an admitted consumer to the subscription, which the catalog has as `record`.
+    /// Attaches an admitted consumer to the subscription whose catalog entry is `record`.
     fn attach(
         &mut self,
         now: Tick,
@@ -70,10 +73,10 @@ pub(super) trait Dispatch: Send {
         record: &catalog::Subscription,
     );
 
-    /// Opens the stream of an admitted consumer; one it had before ends.
+    /// Opens the stream of an admitted consumer, ending its previous stream if it has one.
     ///
     /// # Errors
-    /// `NotFound`: there is no such subscription.
+    /// `NotFound` if the subscription does not exist.
     fn open(
         &mut self,
         now: Tick,
@@ -83,7 +86,7 @@ pub(super) trait Dispatch: Send {
         wire: Wire,
     ) -> Result<OpenedStream, Fault>;
 
-    /// Takes in what a client says of messages that it was given.
+    /// Applies a client's acks, nacks and lease extensions, and reports their outcomes to `done`.
     fn settle(
         &mut self,
         now: Tick,
@@ -92,18 +95,17 @@ pub(super) trait Dispatch: Send {
         done: Settling,
     );
 
-    /// Applies the topic's settings as they are now.
+    /// Applies the topic's current settings.
     fn settings_changed(&mut self, now: Tick);
 
-    /// Brings a subscription up to what the catalog has of it; makes one that nobody has attached to
-    /// yet.
+    /// Updates a subscription from its catalog entry, creating it if no consumer has attached yet.
     fn follow(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription);
 
-    /// The subscriptions that it has from the catalog.
+    /// Returns the loaded subscriptions that have a catalog entry.
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)>;
 
-    /// Puts the cursor of a subscription and takes back what its streams have not taken. Answers
-    /// where the cursor was; `None` when `reply` has been told why it cannot be.
+    /// Moves a subscription's cursor and cancels deliveries still queued for its consumers. Returns
+    /// the previous cursor, or `None` after sending an error to `reply`.
     fn seek(
         &mut self,
         now: Tick,
@@ -112,50 +114,48 @@ pub(super) trait Dispatch: Send {
         reply: Reply<()>,
     ) -> Option<Offset>;
 
-    /// Removes everything below `to`, for every subscription; `reply` hears when a restart would know.
+    /// Removes all messages below `to`, for every subscription. `reply` is sent once the purge is
+    /// journaled.
     fn purge(&mut self, now: Tick, to: Offset, reply: Reply<()>);
 
-    /// Applies the tombstones that are new.
+    /// Applies the task cancellation tombstones that have not been applied yet.
     fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones);
 
-    /// Answers a call about tasks; `name` knows the consumers.
+    /// Handles a task request. `name` maps a consumer id to its display name.
     fn tasks(&mut self, now: Tick, call: TaskCall, name: &dyn Fn(ConsumerId) -> String);
 
-    /// Lets a subscription go; its consumers are told `fault`.
+    /// Removes a subscription and ends its consumers' streams with `fault`.
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault);
 
-    /// Takes note of everything that happened outside: a longer log, streams that drained or
-    /// closed, work that completed, deadlines that passed. Answers the subscriptions that are to
-    /// be removed because nobody has used them for too long.
+    /// Processes external events: log growth, drained or closed streams, completed work and expired
+    /// deadlines. Returns the subscriptions that have been idle for too long and must be removed.
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName>;
 
-    /// Sends off what the turn collected.
+    /// Submits the output that was batched during the current actor turn.
     fn flush(&mut self, now: Tick);
 
-    /// When [`Dispatch::advance`] has to be called next, if nothing else happens.
+    /// Returns when [`Dispatch::advance`] must next be called if no event occurs first.
     fn next_deadline(&self) -> Option<Tick>;
 
-    /// What of its state a message touches, beside this itself.
+    /// Returns the cache lines, apart from `self`, to prefetch before handling a message.
     fn lines(&self) -> Vec<Lines> {
         Vec::new()
     }
 
-    /// How many subscriptions there are.
     fn subscription_count(&self) -> usize;
 
-    /// How many consumers have an open stream.
+    /// Returns the number of consumers with an open stream.
     fn connected(&self) -> u64;
 
-    /// Brings the subscriptions' gauges up to date, and sums them up.
+    /// Updates the subscriptions' gauges and returns their totals.
     fn measure(&mut self, now: Tick) -> Sums;
 
-    /// The subscriptions as they stand, without their consumers' names; see
-    /// [`Dispatch::consumer`].
+    /// Returns a snapshot of each subscription, without its consumers; see [`Dispatch::consumer`].
     fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription>;
 
-    /// Whether a consumer has an open stream, and how many messages it holds.
+    /// Returns whether a consumer has an open stream, and its number of in-flight messages.
     fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64);
 
-    /// Ends all streams, because the topic stops.
+    /// Ends all consumer streams because the topic is stopping.
     fn stop(&mut self, end: &Ended);
 }

@@ -1,11 +1,11 @@
-//! What a publish has to pass before it goes to the log: its producer is known, and the topic's rate
-//! is kept.
+//! Admission control for publishes: checks the producer and enforces the topic's rate limit.
 //!
-//! Messages for a reliable topic go straight to the log, past the topic's actor: the log itself puts
-//! them in order, and one that does not wait for the actor's turn is answered a thread's wake-up
-//! earlier. So this, and nothing else of a topic, is shared by its actor and its producers' calls.
+//! Publishes to a reliable topic bypass the topic's actor and go directly to the log, which orders
+//! them. That saves a thread wake-up per publish, and is why this state is shared under a lock by
+//! the actor and producer calls.
 //!
-//! Law: no publish is admitted after the topic was closed, and nothing waits under the lock.
+//! Invariant: no publish is admitted after the topic is closed, and nothing blocks while holding
+//! the lock.
 
 use super::TopicIdentity;
 use super::message::AccessMode;
@@ -17,7 +17,7 @@ use danube_core::{Fault, ProducerId, Tick};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The entrance of one topic.
+/// Publish admission control for one topic: its producers and its rate limit.
 pub(super) struct Entrance {
     topic: Arc<TopicIdentity>,
     state: Mutex<State>,
@@ -29,11 +29,11 @@ struct State {
     is_closed: bool,
 }
 
-/// Why a publish may not pass.
+/// Why a publish was not admitted.
 pub(super) enum Turned {
-    /// The topic is served here no more.
+    /// The topic's actor has stopped; the caller must look the topic up again.
     Away,
-    /// As the fault says.
+    /// The publish was rejected with this error.
     Down(Fault),
 }
 
@@ -47,17 +47,18 @@ impl Entrance {
         Entrance { topic: Arc::clone(topic), state: Mutex::new(state) }
     }
 
-    /// Takes the settings as they are now.
+    /// Applies the topic's current rate and producer limits.
     pub(super) fn settings_changed(&self) {
         let mut state = self.state.lock();
         state.rate.set(self.topic.limit(Limit::MaxPublishRate));
         state.producers.set_limit(self.topic.limit(Limit::MaxProducersPerTopic));
     }
 
-    /// Whether `count` messages of a producer may pass now.
+    /// Admits `count` messages from a producer and charges them to the topic's rate limit.
     ///
     /// # Errors
-    /// [`Turned`]: the topic is gone, the producer may not publish, or the rate is reached.
+    /// [`PublishAdmitError`] if the topic is closed, the producer may not publish, or the rate
+    /// limit is reached.
     pub(super) fn admit(
         &self,
         now: Tick,
@@ -79,8 +80,8 @@ impl Entrance {
         }
     }
 
-    /// Counts one scheduled message against the topic's rate, if both that and `quota` allow it.
-    /// `quota` is asked last, and must not wait.
+    /// Charges one scheduled message to the topic's rate limit, if both the limit and `quota` allow
+    /// it. `quota` is called last, under the lock, and must not block.
     pub(super) fn admit_scheduled(&self, now: Tick, quota: impl FnOnce() -> bool) -> bool {
         let mut state = self.state.lock();
         let is_admitted = state.rate.wait_ms(now) == 0 && quota();
@@ -97,7 +98,7 @@ impl Entrance {
         ))
     }
 
-    /// Attaches a producer; how many there are afterwards.
+    /// Attaches a producer. Returns the result and the number of producers attached afterwards.
     pub(super) fn attach(
         &self,
         now: Tick,
@@ -109,42 +110,43 @@ impl Entrance {
         (attached, state.producers.len())
     }
 
-    /// From now on this producer holds the topic for as long as its stream is open.
+    /// Marks a producer as streaming: its open stream, rather than its recent activity, keeps the
+    /// topic loaded.
     pub(super) fn streams(&self, producer: ProducerId) {
         self.state.lock().producers.streams(producer);
     }
 
-    /// Whether no producer would miss anything if all were forgotten at `now`.
+    /// Returns whether all producers have been inactive long enough at `now` for the topic to be
+    /// unloaded.
     pub(super) fn is_deserted(&self, now: Tick) -> bool {
         self.state.lock().producers.are_gone(now)
     }
 
-    /// Whether a producer showed life of late.
+    /// Returns whether the producer has recently published or sent a health check.
     pub(super) fn is_living(&self, now: Tick, producer: ProducerId) -> bool {
         self.state.lock().producers.is_living(now, producer)
     }
 
-    /// How many producers showed life of late.
+    /// Returns the number of producers that have recently published or sent a health check.
     pub(super) fn living_producers(&self, now: Tick) -> usize {
         self.state.lock().producers.living(now)
     }
 
-    /// How many producers are attached.
     pub(super) fn producer_count(&self) -> u64 {
         self.state.lock().producers.len() as u64
     }
 
-    /// Notes a sign of life; whether the producer is known.
+    /// Records activity by a producer. Returns whether the producer is attached.
     pub(super) fn lives(&self, now: Tick, producer: ProducerId) -> bool {
         self.state.lock().producers.lives(now, producer)
     }
 
-    /// Whether nothing is let in any more.
+    /// Returns whether the topic has stopped admitting publishes.
     pub(super) fn is_closed(&self) -> bool {
         self.state.lock().is_closed
     }
 
-    /// Lets nothing in any more; answers who was attached.
+    /// Stops admitting publishes. Returns the producers that were attached.
     pub(super) fn close(&self) -> Vec<ProducerId> {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -160,7 +162,7 @@ mod tests {
     use danube_catalog::settings::{BrokerDefaults, TopicSettings};
     use danube_core::{Delivery, FaultKind, TopicName, WallMs};
 
-    /// The entrance of a topic, with what its actor has of it.
+    /// Test fixture: a topic's admission control and the catalog that defines the topic.
     struct House {
         catalog: Catalog,
         name: TopicName,
@@ -188,7 +190,7 @@ mod tests {
             House { catalog, name, entrance }
         }
 
-        /// From now on these limits hold, and no others.
+        /// Replaces all of the topic's limits with `limits`.
         fn change(&self, limits: &[(Limit, u32)]) {
             let held = resolve(&self.catalog, &self.name, limits);
             self.entrance.topic.settings.store(Arc::new(held));
@@ -203,7 +205,7 @@ mod tests {
             self.entrance.admit(Tick(now), self.id(producer), &name(producer), count)
         }
 
-        /// Whether the publish passes; else why it is turned down.
+        /// Attempts a publish. Returns the rejection, or `None` if the publish was admitted.
         fn told(&self, now: u64, producer: &str, count: u64) -> Option<Fault> {
             self.admit(now, producer, count).err().map(down)
         }
@@ -237,7 +239,8 @@ mod tests {
         assert_eq!((attached, count), (Ok(house.id("p")), 1));
         assert_eq!(house.told(0, "p", 1), None);
         assert_eq!(house.entrance.close(), [house.id("p")]);
-        // Above the rate, a stranger, and long after: the topic is gone before anything is asked.
+        // The closed error takes precedence: over the rate limit, for an unknown producer, and much
+        // later.
         for (now, producer) in [(0, "p"), (0, "q"), (60_000, "p")] {
             assert!(matches!(house.admit(now, producer, 1), Err(Turned::Away)), "{producer}");
         }

@@ -1,8 +1,8 @@
-//! The way to a topic's actor: what the rest of the broker asks of a topic.
+//! The handle through which the rest of the broker sends requests to a topic's actor.
 //!
-//! A call through it outlasts the actor: where that has ended, the call goes to the topic's next one.
+//! If the actor has stopped, a request is redirected to the topic's next actor.
 //!
-//! Law: every call is answered, within [`CALL_TIMEOUT`] at the latest.
+//! Invariant: every call completes within [`CALL_TIMEOUT`].
 
 use super::TopicIdentity;
 use super::actor::TopicActor;
@@ -34,21 +34,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::oneshot;
 
-/// How much longer a topic stays that has guests, in milliseconds: a message every few seconds shall not load it
-/// each time.
+/// Extra time, in milliseconds, that an idle topic stays loaded while it has non-pinning clients.
+/// This avoids reloading a topic that gets a message every few seconds.
 const GUESTS_MS: u64 = 60_000;
-/// Requests that may wait in a topic's mailbox.
+/// Maximum number of requests queued in a topic's mailbox.
 const MAILBOX_LEN_MAX: usize = 1024;
 
-/// The way to a topic's actor. Cheap to clone.
+/// A handle to a topic's actor. Cheap to clone.
 ///
-/// A call through it outlasts the actor: where that has ended, the call goes to the next one.
+/// If the actor has stopped, a request is redirected to the topic's next actor.
 ///
 /// A handle pins its topic: the topic is not unloaded as idle while the handle exists. The only
 /// exceptions are made by [`unpinned`](Self::unpinned), and a clone of those pins again.
 pub struct TopicHandle(pub(super) Arc<Shared>, Pinning);
 
-/// Whether a handle is counted in `Shared::pins`.
+/// Whether a handle keeps its topic loaded, by being counted in `TopicShared::pins`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pinning {
     Pinned,
@@ -69,7 +69,7 @@ impl Drop for TopicHandle {
     }
 }
 
-/// What a topic's handles share with its actor.
+/// State shared between a topic's handles and its actor.
 pub(super) struct Shared {
     pub(super) deps: Arc<TopicDeps>,
     pub(super) topic: Arc<TopicIdentity>,
@@ -79,9 +79,10 @@ pub(super) struct Shared {
     pub(super) vitals: Vitals,
     pub(super) signals: Arc<Signals>,
     pub(super) mailbox: Mailbox<Message>,
-    /// There for a topic that keeps its messages.
+    /// The topic's log; `None` for a non-reliable topic.
     pub(super) log: Option<TopicLog>,
-    /// How many guests it has ([`Stay`]), and how many of them are consumers.
+    /// Number of connected clients that do not keep the topic loaded (see [`TopicClientKind`]). The
+    /// next field counts the consumers among them.
     guests: AtomicUsize,
     guest_consumers: AtomicU64,
     /// The number of handles that keep the topic loaded.
@@ -89,15 +90,15 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Has the actor take a request, once there is room for it.
+    /// Queues a request for the actor and wakes it, waiting if the mailbox is full.
     ///
     /// # Errors
-    /// The request, when the actor has ended.
+    /// Returns the request if the actor has stopped.
     pub(super) async fn ask(&self, message: Message) -> Result<(), Message> {
         self.mailbox.put(message).await.inspect(|()| self.signals.wake())
     }
 
-    /// Producers that are there: on a stream, or by a sign of life.
+    /// Returns the number of active producers, judged by open streams or by recent activity.
     pub(super) fn producers(&self, now: Tick) -> usize {
         let consumers = self.guest_consumers.load(Ordering::Acquire) as usize;
         let on_streams = self.guests.load(Ordering::Acquire).saturating_sub(consumers);
@@ -105,21 +106,21 @@ impl Shared {
     }
 }
 
-/// A handle for as long as a client is there.
+/// A topic handle that is held for as long as a client is connected.
 pub struct ClientHandle {
     topic: TopicHandle,
     stay: Stay,
 }
 
-/// What a client needs of a topic while it neither sends nor gets anything. Guests do not keep it loaded: they come
-/// back by themselves when it is needed.
+/// Whether an idle client keeps its topic loaded. Non-pinning clients reattach automatically when
+/// the topic is needed again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stay {
-    /// Its place, which must not go to somebody else.
+    /// Keeps the topic loaded, so that the client cannot lose its attachment to another client.
     Place,
-    /// To be a guest that hears of the next message.
+    /// A consumer that lets the topic be unloaded and reattaches when the next message arrives.
     Listen,
-    /// To be a guest that may publish.
+    /// A producer that lets the topic be unloaded and reattaches when it next publishes.
     Publish,
 }
 
@@ -143,7 +144,7 @@ impl Drop for ClientHandle {
     }
 }
 
-/// Who was attached to a topic when it ended, and is to attach again.
+/// The consumers and producers that were attached when a topic's actor stopped, and must reattach.
 #[derive(Debug, Default)]
 pub struct Attached {
     pub(crate) consumers: Vec<ConsumerId>,
@@ -166,9 +167,11 @@ impl TopicHandle {
         self.0.gate.check(&self.0.deps.schemas, message)
     }
 
-    /// Makes a topic's state from the catalog and the log: the way to its actor, and what that does
-    /// until it is told to end and the log has answered its last write. The actor lies within that future, so
-    /// build on it with combinators: an `async` block that awaits it keeps room for it twice.
+    /// Loads a topic from the catalog and the log. Returns its handle and a future that runs the
+    /// actor until it is stopped and its last log write completes.
+    ///
+    /// The actor is stored inline in the future, so extend the future with combinators: an `async`
+    /// block that awaits it reserves that space twice.
     pub(crate) fn load(
         deps: &Arc<TopicDeps>,
         catalog: &catalog::Catalog,
@@ -198,7 +201,7 @@ impl TopicHandle {
         let mut actor = TopicActor::load(&shared, topic);
         let handle = TopicHandle::pin(&shared);
         let life = async move {
-            // A defect of one topic must not keep it from being loaded again.
+            // Catch panics, so that the topic can be loaded again after a bug in its actor.
             let ended = AssertUnwindSafe(actor.run()).catch_unwind().await;
             drop(actor);
             let identity = &shared.topic;
@@ -210,7 +213,7 @@ impl TopicHandle {
             identity.writes.close();
             identity.writes.wait().await;
             match shared.signals.stopping() {
-                // Whoever comes back finds it as it was, and need not be told.
+                // An idle unload is transparent to clients, so they need no notification.
                 Some(Drain::Idle) => Attached::default(),
                 _ => Attached { consumers, producers },
             }
@@ -218,13 +221,13 @@ impl TopicHandle {
         (handle, life)
     }
 
-    /// Tells the actor to end, after everything that it was asked before.
+    /// Signals the actor to stop after it has handled the requests already queued.
     pub(crate) fn stop(&self, why: Drain) {
         self.0.signals.stop(why);
     }
 
-    /// Whether nobody would notice if the topic were unloaded at `now`, and a restart would not load it
-    /// either. To be asked where nobody can get another handle meanwhile.
+    /// Returns whether the topic can be unloaded at `now` without affecting any client or pending
+    /// work. The caller must prevent new handles from being created during the check.
     pub(crate) fn is_idle(&self, now: Tick) -> bool {
         let shared = &self.0;
         // Acquire: what the holder of the last pin did is visible from here on.
@@ -239,7 +242,8 @@ impl TopicHandle {
         shared.vitals.are_at_rest(consumers) && !has_letters && shared.entrance.is_deserted(now)
     }
 
-    /// Keeps the handle for a client.
+    /// Converts this handle into one held by a connected client. `stay` decides whether it keeps
+    /// the topic loaded.
     pub fn for_client(self, stay: Stay) -> ClientHandle {
         if stay != Stay::Place {
             self.0.guests.fetch_add(1, Ordering::Release);
@@ -254,27 +258,27 @@ impl TopicHandle {
         &self.0.topic
     }
 
-    /// What a call touches first.
+    /// Returns the cache lines to prefetch before sending a request to the actor.
     pub fn lines_of_call(&self) -> [Lines; 2] {
         [Lines::of(&self.0.mailbox), Lines::of(&self.0.signals)]
     }
 
-    /// One of the limits that hold now; 0 is no limit.
+    /// Returns the current value of one of the topic's limits; 0 means unlimited.
     pub fn limit(&self, limit: Limit) -> u32 {
         self.0.topic.limit(limit)
     }
 
-    /// Its figures as its actor left them last.
+    /// Returns the topic's gauges, as last updated by its actor.
     pub fn vitals(&self) -> &Vitals {
         &self.0.vitals
     }
 
-    /// Whether a producer showed life of late.
+    /// Returns whether the producer has recently published or sent a health check.
     pub fn has_producer(&self, producer: ProducerId) -> bool {
         self.0.entrance.is_living(self.0.deps.clock.now(), producer)
     }
 
-    /// What a message has to pass before it is published.
+    /// Returns the schema validator that messages must pass before they are published.
     pub fn gate(&self) -> &TopicGate {
         &self.0.gate
     }
@@ -283,7 +287,7 @@ impl TopicHandle {
         &self.0.metrics
     }
 
-    /// The handle of the topic's next life, which begins now if need be.
+    /// Returns a handle to the actor that replaces this one, reloading the topic if necessary.
     pub(super) async fn next(&self) -> Result<TopicHandle, Fault> {
         let name = &self.0.topic.name;
         let next = self.0.deps.route()?.served(self.0.topic.id).await?;
@@ -299,7 +303,7 @@ impl TopicHandle {
         ))
     }
 
-    /// Puts a message into the mailbox of whoever serves the topic.
+    /// Queues a message for the topic's current actor, following reloads of the topic.
     async fn send(&self, message: Message) -> Result<(), Fault> {
         let mut sent = self.0.ask(message).await;
         let mut last: Option<TopicHandle> = None;
@@ -310,7 +314,7 @@ impl TopicHandle {
         Ok(())
     }
 
-    /// Waits for what `send` has asked for, as long as a call may take.
+    /// Awaits `sent` and then the response, failing with `Retry` after [`CALL_TIMEOUT`].
     pub(super) async fn answered<T>(
         &self,
         sent: impl Future<Output = Result<(), Fault>>,
@@ -343,7 +347,8 @@ impl TopicHandle {
         self.call(|reply| Message::CreateProducer { name, mode, reply }).await
     }
 
-    /// Whether a consumer may attach; the answer is where a new subscription would start.
+    /// Checks whether a consumer may attach. Returns the offset at which a new subscription would
+    /// start.
     pub(crate) async fn admit(&self, wish: Subscribe) -> Result<Offset, Fault> {
         self.call(|reply| Message::Admit { wish: Box::new(wish), reply }).await
     }
@@ -357,12 +362,13 @@ impl TopicHandle {
         self.call(|reply| Message::Attach { wish, record, reply }).await
     }
 
-    /// Opens the stream of an attached consumer; one that it had before ends.
+    /// Opens the stream of an attached consumer, ending its previous stream if it has one.
     pub async fn open(&self, consumer: ConsumerId, wire: Wire) -> Result<OpenedStream, Fault> {
         self.call(|reply| Message::Open { consumer, wire, reply }).await
     }
 
-    /// Attaches a producer that numbers its messages; its earlier streams are fenced.
+    /// Attaches an idempotent producer (one that sends sequence numbers) and fences its earlier
+    /// streams.
     pub async fn open_producer(
         &self,
         name: ProducerName,
@@ -371,23 +377,25 @@ impl TopicHandle {
         self.call(|reply| Message::OpenProducer { name, mode, reply }).await
     }
 
-    /// Takes in what a client says of messages that it was given; the outcome of each claim, once
-    /// a restart would know of it.
+    /// Applies a client's acks, nacks and lease extensions. Returns the outcome of each once it is
+    /// journaled.
     pub async fn settle(
         &self,
         subscription: SubscriptionName,
         claims: Vec<Claim>,
     ) -> Result<Few<Outcome>, Fault> {
         let (reply, answer) = oneshot::channel();
-        // Whoever asked may have gone away.
+        // The caller may have dropped the receiver.
         let done: Settling = Box::new(move |outcomes| drop(reply.send(outcomes)));
         self.answered(self.settle_then(subscription, claims, done), answer).await
     }
 
-    /// As [`settle`](Self::settle), with the outcomes for `done`.
+    /// Submits settlements like [`settle`](Self::settle), but passes the outcomes to the callback
+    /// `done`.
     ///
     /// # Errors
-    /// Nobody serves the topic any more; `done` is dropped.
+    /// Fails if the topic has no actor and cannot be reloaded; `done` is then dropped without being
+    /// called.
     pub async fn settle_then(
         &self,
         subscription: SubscriptionName,
@@ -413,8 +421,8 @@ impl TopicHandle {
         self.call(|reply| Message::Describe { reply }).await
     }
 
-    /// Brings the topic up to the catalog: what its producers meet at once, the rest in the actor's
-    /// next turn.
+    /// Applies a catalog change to the topic. Settings and schema validation change immediately;
+    /// the rest changes in the actor's next turn.
     pub(crate) async fn follow(
         &self,
         catalog: &catalog::Catalog,
@@ -424,21 +432,21 @@ impl TopicHandle {
         let settings = self.0.deps.catalog.settings(catalog, name, topic);
         self.0.topic.settings.store(settings);
         self.0.gate.set(&self.0.deps.schemas, catalog, topic);
-        // One that has just ended reads the catalog when it is loaded again.
+        // If the actor has just stopped, its replacement reads the catalog on load.
         let _ = self.0.ask(Message::CatalogChanged).await;
     }
 
-    /// Tells the topic that its log has more than it appended itself.
+    /// Wakes the actor after messages were appended to the topic's log from outside the actor.
     pub fn log_grew(&self) {
         self.0.signals.wake();
     }
 
-    /// Removes everything below `to`; answers once a restart would know.
+    /// Removes all messages below `to`. Returns once the purge is journaled.
     pub async fn purge(&self, to: Offset) -> Result<(), Fault> {
         self.call(|reply| Message::Purge { to, reply }).await
     }
 
-    /// Puts the cursor of a subscription; answers where it was, once a restart would know.
+    /// Moves a subscription's cursor. Returns the previous cursor once the move is journaled.
     pub async fn seek(&self, subscription: SubscriptionName, to: Offset) -> Result<Offset, Fault> {
         let (before, old) = oneshot::channel();
         self.call(|reply| Message::Seek { subscription, to, before, reply }).await?;

@@ -1,17 +1,18 @@
-//! The requests that wait for a topic's actor.
+//! The bounded request queue of a topic's actor.
 //!
-//! A channel would keep kilobytes for each topic, and go round in them. What this leaves to others: waking the actor.
+//! A channel would allocate kilobytes per topic and cycle through that memory. The sender must wake
+//! the actor separately.
 //!
-//! Law: a request is taken by the actor, in order, or comes back to its sender.
+//! Invariant: a request is either taken by the actor, in order, or returned to its sender.
 
 use crate::Few;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// See the module documentation.
+/// A bounded FIFO request queue with a small memory footprint, drained all at once by its actor.
 pub(super) struct Mailbox<T> {
     room: Semaphore,
-    /// `None` once it is closed.
+    /// The queued requests; `None` once the mailbox is closed.
     waiting: Mutex<Option<Few<T>>>,
 }
 
@@ -20,10 +21,10 @@ impl<T> Mailbox<T> {
         Mailbox { room: Semaphore::new(len_max), waiting: Mutex::new(Some(Few::new())) }
     }
 
-    /// Adds a request once there is room.
+    /// Queues a request, waiting while the mailbox is full.
     ///
     /// # Errors
-    /// The request, if it is closed by then.
+    /// Returns the request if the mailbox is closed.
     pub(super) async fn put(&self, request: T) -> Result<(), T> {
         let Ok(room) = self.room.acquire().await else { return Err(request) };
         let Some(waiting) = &mut *self.waiting.lock() else { return Err(request) };
@@ -32,14 +33,14 @@ impl<T> Mailbox<T> {
         Ok(())
     }
 
-    /// All that wait.
+    /// Removes and returns all queued requests.
     pub(super) fn take(&self) -> Few<T> {
         let taken = self.waiting.lock().as_mut().map(std::mem::take).unwrap_or_default();
         self.room.add_permits(taken.len());
         taken
     }
 
-    /// The same, and no more come.
+    /// Closes the mailbox and returns the requests that were still queued.
     pub(super) fn close(&self) -> Few<T> {
         self.room.close();
         self.waiting.lock().take().unwrap_or_default()

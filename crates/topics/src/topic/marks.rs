@@ -1,8 +1,10 @@
-//! What a topic has learned of how it is used, so that only those pay for a feature of tasks that use it.
+//! Persistent flags that record which task features a topic has used, so that other topics do not
+//! pay for those features.
 //!
-//! Marks are keys of the broker's own subscription in the topic's log, and go wherever that goes.
+//! Marks are stored as keys of the broker's internal subscription in the topic's log, so they move
+//! with the log.
 //!
-//! Law: a mark is never taken back.
+//! Invariant: a mark is never cleared.
 
 use danube_catalog::settings::TopicSettings;
 use danube_core::delivery::ProgressRecord;
@@ -12,21 +14,22 @@ use danube_core::{Offset, Retention, SubscriptionId};
 use danube_store::TopicLog;
 use std::collections::BTreeMap;
 
-/// The numbers are persisted.
+/// A flag recording that a topic has used a task feature. The discriminants are persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mark {
-    /// It has had a message with queue attributes.
+    /// The topic has received a message with task queue attributes, which can change the delivery
+    /// order.
     Reorders = 0,
-    /// It has had a task of a tree.
+    /// The topic has received a task that belongs to a task tree.
     Trees = 1,
-    /// An official client has asked for more time.
+    /// A client of the compatible API has requested a lease extension.
     Leases = 2,
 }
 
 impl Mark {
     pub const ALL: [Mark; 3] = [Mark::Reorders, Mark::Trees, Mark::Leases];
 
-    /// Among [`task_keys`].
+    /// Returns the key under which this mark is stored in [`task_keys`].
     pub(crate) fn key(self) -> KeyHash {
         KeyHash([self as u8; 16])
     }
@@ -41,12 +44,14 @@ impl Mark {
     }
 }
 
-/// What the broker has noted in a topic's log: marks, and how far each schedule has fired.
+/// Returns the broker's internal entries in a topic's log: feature marks, and how far each schedule
+/// has fired.
 pub fn task_keys(log: &TopicLog) -> BTreeMap<KeyHash, Keyed> {
     log.subscription(SubscriptionId::TASKS, Offset(0)).tasks().keys.clone()
 }
 
-/// What a log keeps, by its topic's settings and by its marks.
+/// Returns the retention policy of a topic's log, from the topic's settings and whether it has used
+/// task trees.
 pub fn retention(settings: &TopicSettings, log: &TopicLog, is_subscribed: bool) -> Retention {
     settings.retention(is_subscribed).with_trees(is_subscribed && Mark::Trees.is_in(log))
 }

@@ -1,7 +1,7 @@
-//! What a topic's actor can be asked: a closed list.
+//! The requests that a topic's actor accepts.
 //!
-//! Law: a message is small, for a mailbox has room for some before any is sent, and there are
-//! thousands of mailboxes; what is large is boxed.
+//! A broker has thousands of mailboxes, each with preallocated slots, so requests must stay small;
+//! large fields are boxed.
 
 use super::claim::{Claim, Settling};
 use super::describe::TopicDescription;
@@ -21,56 +21,56 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// Where an answer goes.
+/// The channel on which the actor sends the response to a request.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Fault>>;
 
-/// How many producers a topic admits.
+/// Whether a producer shares its topic with other producers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessMode {
-    /// Any number.
+    /// Other producers may publish to the topic too.
     Shared,
-    /// This one alone.
+    /// No other producer may attach while this one is active.
     Exclusive,
 }
 
-/// Messages of one producer on their way to the log.
+/// A batch of messages from one producer, to be appended to a topic.
 pub struct PublishBatch<D = Published> {
     pub producer: ProducerId,
-    /// Its records, which say who numbered them, if anybody did.
+    /// The records, including the producer's sequence numbers if it is idempotent.
     pub batch: RecordBatch,
-    /// When it arrived, on the broker's clock.
+    /// Arrival time of the batch, on the broker's clock.
     pub arrived: Duration,
-    /// The memory it holds until it is answered.
+    /// The batch's share of the publish memory budget, held until the publish completes.
     pub permit: OwnedSemaphorePermit,
     pub done: D,
-    /// What the answer touches.
+    /// Cache lines to prefetch before running the completion callback.
     pub footprint: Footprint,
 }
 
 impl<D: FnOnce(Result<Appended, BatchFault>) + Send + 'static> PublishBatch<D> {
-    /// As it waits in a mailbox, or comes back.
+    /// Boxes the batch and its callback, for queueing in a mailbox or returning to the caller.
     pub(super) fn boxed(self) -> Box<PublishBatch> {
         let PublishBatch { producer, batch, arrived, permit, done, footprint } = self;
         Box::new(PublishBatch { producer, batch, arrived, permit, done: Box::new(done), footprint })
     }
 }
 
-/// Called once with what became of a batch, from whatever thread knows.
+/// Callback invoked once, on any thread, with the result of publishing a batch.
 pub(crate) type Published = Box<dyn FnOnce(Result<Appended, BatchFault>) + Send>;
 
 /// Why a batch was not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchFault {
-    /// It is not the one that comes next.
+    /// The batch does not have the producer's next expected sequence number.
     Sequence(SequenceRefusal),
-    /// The topic is not served by this actor any more.
+    /// This actor no longer serves the topic.
     Moved(String),
-    /// Anything else.
+    /// Any other publish failure.
     Fault(Fault),
 }
 
 impl BatchFault {
-    /// What its producer should do.
+    /// Returns the error class, which tells the producer whether to retry.
     pub fn kind(&self) -> FaultKind {
         match self {
             BatchFault::Sequence(_) => FaultKind::Precondition,
@@ -90,104 +90,107 @@ impl From<BatchFault> for Fault {
     }
 }
 
-/// A producer that numbers its messages.
+/// The result of opening an idempotent producer (one that sends sequence numbers).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenedProducer {
     pub id: ProducerId,
     pub opened: Opened,
 }
 
-/// A consumer's queue, just opened.
+/// A newly opened consumer stream.
 pub struct OpenedStream {
     pub reader: QueueReader,
     pub subscription: SubscriptionName,
-    /// For deliveries on the compatible wire.
+    /// Metadata for encoding deliveries on the compatible API.
     pub envelope: Arc<Envelope>,
-    /// Where the subscription stands.
+    /// The subscription's cursor when the stream was opened.
     pub cursor: Offset,
 }
 
-/// A wish to consume.
+/// A request to attach a consumer to a subscription.
 #[derive(Debug, Clone)]
 pub struct Subscribe {
     pub subscription: SubscriptionName,
     pub kind: SubscriptionType,
     pub consumer: ConsumerName,
     pub key_filters: Vec<String>,
-    /// Whether its client comes back with nothing but its number, also after a restart.
+    /// Whether the client reconnects with only its consumer id, even after a broker restart.
     pub by_number: bool,
-    /// By which it came to the topic; `None` where it named it.
+    /// The pattern that matched this topic; `None` if the consumer subscribed by topic name.
     pub pattern: Option<TopicPattern>,
 }
 
-/// What a topic's actor can be asked.
+/// A request to a topic's actor.
 pub enum Message {
     CreateProducer {
         name: ProducerName,
         mode: AccessMode,
         reply: Reply<ProducerId>,
     },
-    /// Publish to a topic that has no log.
+    /// Publishes to a non-reliable topic, which has no log.
     Publish(ProducerName, Box<PublishBatch>),
-    /// Attach a producer that numbers its messages, and fence its earlier streams.
+    /// Attaches an idempotent producer and fences its earlier streams.
     OpenProducer {
         name: ProducerName,
         mode: AccessMode,
         reply: Reply<OpenedProducer>,
     },
-    /// May this consumer attach, and where would a new subscription start?
+    /// Checks whether a consumer may attach, and returns the offset at which a new subscription
+    /// would start.
     Admit {
         wish: Box<Subscribe>,
         reply: Reply<Offset>,
     },
-    /// Attach it, now that the catalog knows `record`.
+    /// Attaches a consumer after its subscription, `record`, has been committed to the catalog.
     Attach {
         wish: Box<Subscribe>,
         record: Box<catalog::Subscription>,
         reply: Reply<ConsumerId>,
     },
-    /// Open the stream of an attached consumer.
+    /// Opens the stream of an attached consumer.
     Open {
         consumer: ConsumerId,
         wire: Wire,
         reply: Reply<OpenedStream>,
     },
-    /// A client says what has become of messages; it is answered when that is journaled.
+    /// Applies a client's acks, nacks and lease extensions. `done` is called once they are
+    /// journaled.
     Settle {
         subscription: SubscriptionName,
         claims: Vec<Claim>,
         done: Settling,
     },
-    /// Does the topic know this consumer? Refused with `NotFound` if not.
+    /// Checks that a consumer is attached; fails with `NotFound` otherwise.
     ConsumerHealth {
         consumer: ConsumerId,
         reply: Reply<()>,
     },
-    /// Does the topic know this producer? Refused with `NotFound` if not.
+    /// Checks that a producer is attached; fails with `NotFound` otherwise.
     ProducerHealth {
         producer: ProducerId,
         reply: Reply<()>,
     },
-    /// The catalog has something new for the topic.
+    /// Notifies the actor that the topic's catalog entry has changed.
     CatalogChanged,
-    /// Put the cursor. `before` hears where it was; the reply comes when that is journaled.
+    /// Moves a subscription's cursor. `before` receives the previous cursor; `reply` is sent once
+    /// the move is journaled.
     Seek {
         subscription: SubscriptionName,
         to: Offset,
         before: oneshot::Sender<Offset>,
         reply: Reply<()>,
     },
-    /// Remove everything below `to`; the reply comes when that is journaled.
+    /// Removes all messages below `to`. `reply` is sent once the purge is journaled.
     Purge {
         to: Offset,
         reply: Reply<()>,
     },
-    /// Something about tasks.
+    /// A task queue request.
     Tasks(Box<TaskCall>),
     Describe {
         reply: Reply<TopicDescription>,
     },
 }
 
-// Room for 32 messages is made with each mailbox.
+// Keep requests small: every topic's mailbox reserves space for them.
 const _: () = assert!(size_of::<Message>() <= 64);

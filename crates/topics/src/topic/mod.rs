@@ -1,13 +1,11 @@
-//! Topics: one actor per topic partition owns its state; everybody else holds a [`TopicHandle`].
+//! Loaded topics. One actor per topic partition owns its state; other code uses a [`TopicHandle`].
 //!
-//! The actor assigns nothing to chance: messages of its mailbox come in order, publishes go to
-//! the log in that order, and the log numbers them. What this module leaves to others: which
-//! topics exist (the catalog), which actor serves which name ([`crate::topics`]), and how bytes
-//! are kept (the log).
+//! The actor handles its mailbox in order, and the log assigns offsets to publishes.
+//! [`crate::topics`] maps topic names to actors.
 //!
-//! Law: nobody but the actor touches a topic's state, but for what is at its entrance, and the actor
-//! never waits for anything but its own inputs. A topic's life ends when the log has answered all that
-//! was written in it.
+//! Invariant: only the actor accesses a topic's state, except for publish admission, and it waits
+//! only for its own inputs. A topic finishes unloading only after all its log writes have
+//! completed.
 
 mod actor;
 mod arrivals;
@@ -51,17 +49,17 @@ pub use reliable::check_target;
 use std::sync::Arc;
 use tokio_util::task::TaskTracker;
 
-/// What every part of a loaded topic knows of it.
+/// The identity and settings of a loaded topic, shared by all its components.
 #[derive(Debug)]
 pub struct TopicIdentity {
     pub name: TopicName,
     pub id: TopicId,
     pub epoch: Epoch,
     pub delivery: Delivery,
-    /// What holds for it now; it can change while messages pass.
+    /// The topic's current settings, which can change while messages are being published.
     settings: ArcSwap<TopicSettings>,
-    /// Writes that the log has not answered. The topic's life ends only after the last of them, so
-    /// that the next one finds all that this one was told to keep.
+    /// Tracks pending log writes. Unloading waits for them, so that the topic's next actor sees
+    /// every write that this one accepted.
     writes: TaskTracker,
 }
 
@@ -81,17 +79,18 @@ impl TopicIdentity {
         }
     }
 
-    /// One of the limits that hold now; 0 is no limit.
+    /// Returns the current value of one of the topic's limits; 0 means unlimited.
     fn limit(&self, limit: Limit) -> u32 {
         self.settings.load().limit(limit).value
     }
 
-    /// What an acknowledged write survives that is made now.
+    /// Returns the topic's current fsync policy for writes to the local log.
     fn wal_sync_mode(&self) -> WalSyncMode {
         self.settings.load().wal_sync_mode.value
     }
 
-    /// What it waits for then.
+    /// Returns the topic's current persistence level, which decides where a write must be stored
+    /// before it is acknowledged.
     fn persistence(&self) -> Persistence {
         self.settings.load().persistence.value
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::Context;
 use tokio::sync::futures::OwnedNotified;
 
-/// Tells one consumer's stream whether its topic is surely this broker's.
+/// Checks, for one consumer stream, that this broker still owns the topic.
 pub(crate) struct Ownership {
     lease: Arc<dyn BrokerLease>,
     catalog: CatalogClient,
@@ -19,15 +19,17 @@ pub(crate) struct Ownership {
 }
 
 impl Ownership {
-    /// `None` for a broker that is alone.
+    /// Creates the ownership check for a topic. Returns `None` on a standalone broker, which needs
+    /// no check.
     pub(crate) fn of(deps: &TopicDeps, topic: (TopicId, Epoch)) -> Option<Ownership> {
         let lease = Arc::clone(deps.lease.as_ref()?);
         Some(Ownership { lease, catalog: deps.catalog.clone(), topic, renewed: None })
     }
 
-    /// If it is not, `cx` is woken when that may have changed.
+    /// Returns whether this broker certainly owns the topic. If not, `cx` is woken at the next
+    /// renewal of the broker's lease.
     pub(crate) fn is_sure(&mut self, cx: &mut Context<'_>) -> bool {
-        // The lease first: the catalog is at least as new as the renewal then.
+        // Read the lease first, so that the catalog view is at least as recent as the renewal.
         let (holds, view) = (self.lease.is_held(), self.catalog.view());
         let is_sure = view.topic_by_id(self.topic.0).is_some_and(|(_, topic)| {
             topic.epoch == self.topic.1 && (holds || topic.persistence() == Persistence::Wal)

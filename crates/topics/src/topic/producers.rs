@@ -1,28 +1,28 @@
-//! Who publishes to a topic. The same name again is the same producer, come back; an exclusive
-//! producer keeps others out for as long as it shows life.
+//! The producers attached to a topic. A producer is identified by its name, and an exclusive
+//! producer blocks others while it is active.
 //!
-//! Law: an id follows from topic and name, so an unknown one is not an error but a producer that
-//! was here before the last restart.
+//! A producer id is derived from the topic and the name, so an unknown id that matches its name
+//! belongs to a producer from before the last restart and is accepted.
 
 use super::message::AccessMode;
 use danube_core::name::ProducerName;
 use danube_core::small_map::SmallMap;
 use danube_core::{Fault, ProducerId, Tick, TopicId};
 
-/// How long a producer may be silent before it counts as gone, and another may take the place of an
-/// exclusive one: three periods of the official clients' health check.
+/// Inactivity timeout after which a producer counts as gone and an exclusive producer can be
+/// replaced. Equals three health check intervals of the upstream clients.
 const SILENCE_MAX_MS: u64 = 15_000;
-/// The same where a stream that is open tells that the producer is there: short enough to give its
-/// topic back soon, and long enough for one that opens a stream for each message.
+/// Inactivity timeout for a streaming producer whose stream has closed. Short enough to unload the
+/// topic promptly, and long enough for a client that opens one stream per message.
 const STREAM_SILENCE_MAX_MS: u64 = 1_000;
-/// Producers remembered per topic; beyond it the one that was silent longest is forgotten, which
-/// costs it nothing, since the next message attaches it again.
+/// Maximum number of producers tracked per topic. Beyond it, the least recently active one is
+/// evicted; its next message reattaches it.
 const REMEMBERED_MAX: usize = 10_000;
 
 struct Producer {
     name: ProducerName,
     exclusive: bool,
-    /// It holds the topic while its stream is open.
+    /// Whether the producer uses a stream, which keeps the topic loaded while it is open.
     streams: bool,
     seen: Tick,
 }
@@ -31,7 +31,7 @@ struct Producer {
 pub(super) struct Producers {
     topic: TopicId,
     known: SmallMap<ProducerId, Producer>,
-    /// Most at a time; 0 means unlimited.
+    /// Maximum number of attached producers; 0 means unlimited.
     limit: u32,
 }
 
@@ -40,7 +40,7 @@ impl Producers {
         Producers { topic, known: SmallMap::default(), limit }
     }
 
-    /// From now on at most `limit` at a time; those who are here stay.
+    /// Sets the maximum number of producers. Producers that are already attached stay attached.
     pub(super) fn set_limit(&mut self, limit: u32) {
         self.limit = limit;
     }
@@ -53,11 +53,11 @@ impl Producers {
         self.known.keys().copied().collect()
     }
 
-    /// Attaches `name`, or greets it again.
+    /// Attaches the producer `name`, or reattaches it if it is already known.
     ///
     /// # Errors
-    /// `Precondition` while an exclusive producer of another name lives (or this one wants to be
-    /// exclusive while others live); `Exhausted` above the topic's limit.
+    /// `Precondition` if another producer is active and either of the two is exclusive; `Exhausted`
+    /// if the topic is at its producer limit.
     pub(super) fn attach(
         &mut self,
         now: Tick,
@@ -92,10 +92,10 @@ impl Producers {
         Ok(id)
     }
 
-    /// Notes a message of `id`, attaching it again if it is not known.
+    /// Records a publish by producer `id`, reattaching the producer if it is unknown.
     ///
     /// # Errors
-    /// As [`Producers::attach`], and `Invalid` when `id` is not that of `name`.
+    /// Those of [`Producers::attach`], and `Invalid` if `id` does not match `name`.
     pub(super) fn publishes(
         &mut self,
         now: Tick,
@@ -115,30 +115,31 @@ impl Producers {
         self.attach(now, name.clone(), AccessMode::Shared).map(|_| ())
     }
 
-    /// Notes a sign of life of `id`; whether it is known.
+    /// Records activity by producer `id`. Returns whether the producer is attached.
     pub(super) fn lives(&mut self, now: Tick, id: ProducerId) -> bool {
         self.known.get_mut(&id).map(|producer| producer.seen = now).is_some()
     }
 
-    /// From now on this one counts as gone soon after its stream has closed.
+    /// Marks a producer as streaming, so that it counts as gone soon after its stream closes.
     pub(super) fn streams(&mut self, id: ProducerId) {
         if let Some(producer) = self.known.get_mut(&id) {
             producer.streams = true;
         }
     }
 
-    /// Whether this one showed life of late.
+    /// Returns whether the producer was active within [`INACTIVITY_MAX_MS`].
     pub(super) fn is_living(&self, now: Tick, id: ProducerId) -> bool {
         self.known.get(&id).is_some_and(|known| now < known.seen.after_ms(SILENCE_MAX_MS))
     }
 
-    /// How many showed life of late.
+    /// Returns the number of producers that were active within [`INACTIVITY_MAX_MS`].
     pub(super) fn living(&self, now: Tick) -> usize {
         let lives = |known: &&Producer| now < known.seen.after_ms(SILENCE_MAX_MS);
         self.known.values().filter(lives).count()
     }
 
-    /// Whether all of them are gone, provided that no stream is open.
+    /// Returns whether every producer's inactivity timeout has expired. The caller must check
+    /// separately for open streams.
     pub(super) fn are_gone(&self, now: Tick) -> bool {
         self.known.values().all(|producer| {
             let short = producer.streams && !producer.exclusive;

@@ -1,10 +1,11 @@
-//! The way of a message from its producer to the topic: past the topic's actor, straight to the log.
+//! The publish path. Messages for a reliable topic bypass the topic's actor and go directly to the
+//! log.
 //!
-//! The log calls back on the thread that wrote, once the append is as durable as the topic's mode
-//! says; the callback answers the producer straight from there and puts the actor in line for a turn, in which
-//! it sees a new end of the log. Only a topic that keeps nothing takes its messages through the mailbox.
+//! Once an append is as durable as the topic requires, the log runs a callback on the writing
+//! thread. The callback responds to the producer and schedules the actor, which then sees the new
+//! end of the log. Only non-reliable topics receive messages through the mailbox.
 //!
-//! Law: an answer is never given before the log's.
+//! Invariant: a publish is never acknowledged before the log has acknowledged it.
 
 use super::entrance::Turned;
 use super::message::{BatchFault, Message, PublishBatch};
@@ -22,8 +23,8 @@ use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 impl TopicHandle {
-    /// Publishes records, all or none; the answer is the offset of the first, once they are as durable as
-    /// the topic says.
+    /// Publishes records atomically. Returns the offset of the first one once they are as durable
+    /// as the topic's settings require.
     pub async fn publish(
         &self,
 
@@ -46,7 +47,7 @@ impl TopicHandle {
         let (reply, answer) = oneshot::channel();
         let arrived = self.0.deps.clock.elapsed();
         let done = move |result: Result<Appended, BatchFault>| {
-            // A producer that went away does not want the answer.
+            // The producer may have disconnected.
             let _ = reply.send(result.map(|appended| appended.first).map_err(Fault::from));
         };
         let publish = PublishBatch {
@@ -70,12 +71,12 @@ impl TopicHandle {
         self.answered(sent, answer).await
     }
 
-    /// Hands over a batch: to the log with the others in `appends`, or to the actor of a topic that keeps
-    /// nothing, which may have no room for it; then this waits.
+    /// Submits a batch for publishing. For a reliable topic it joins the log writes in `appends`;
+    /// for a non-reliable topic it goes to the actor, waiting if the mailbox is full.
     ///
     /// # Errors
-    /// The batch, when the topic's actor has ended: what a producer numbered is for the actor that
-    /// it was opened with.
+    /// Returns the batch if the topic's actor has stopped. It is not redirected, because a
+    /// producer's sequence numbers are valid only for the actor that opened the producer.
     pub async fn publish_batch(
         &self,
         producer: &ProducerName,
@@ -85,7 +86,7 @@ impl TopicHandle {
         if let Some(log) = &self.0.log {
             return self.append(log, producer, batch, appends);
         }
-        // The others must not wait for room in this mailbox.
+        // Flush the pending appends first, so that they do not wait for space in this mailbox.
         appends.send();
         let sent = self.0.ask(Message::Publish(producer.clone(), batch.boxed())).await;
         sent.map_err(|refused| match refused {
@@ -94,8 +95,8 @@ impl TopicHandle {
         })
     }
 
-    /// Appends what a broker has made of messages that were let in before, so that no limit of the topic holds it up. It is
-    /// synced in any mode: its sender forgets it next.
+    /// Appends the broker's copies of previously admitted messages, such as dead letters, bypassing
+    /// the topic's limits. Always fsyncs, because the source discards its messages next.
     pub(crate) async fn append_copies(&self, records: Vec<Bytes>) -> Result<(), Fault> {
         let topic = &self.0.topic;
         let keeps_nothing = || Fault::precondition(format!("topic `{}` keeps nothing", topic.name));
@@ -111,13 +112,15 @@ impl TopicHandle {
         self.answered(async { Ok(()) }, answer).await
     }
 
-    /// Counts one scheduled message against the topic's rate, if both that and `quota` allow it.
+    /// Charges one scheduled message to the topic's rate limit, if both the limit and `quota` allow
+    /// it.
     pub(crate) fn admit_scheduled(&self, quota: impl FnOnce() -> bool) -> bool {
         self.0.entrance.admit_scheduled(self.0.deps.clock.now(), quota)
     }
 
-    /// Appends the broker's own messages, if there are any, in one record with what it notes of them. It waits for as long as the
-    /// log takes: who gave up earlier could not know what the notes say.
+    /// Atomically appends broker-generated messages, if any, together with the progress records in
+    /// `notes`. Has no timeout, because a caller that timed out would not know whether the progress
+    /// was recorded.
     pub(crate) async fn append_noted(
         &self,
         records: Vec<Bytes>,
@@ -139,7 +142,8 @@ impl TopicHandle {
         appended.map_or(Ok(()), |result| self.copied(result, count, len, began))
     }
 
-    /// Counts copies that the log has answered, and has the topic offer them.
+    /// Handles the result of appending broker-generated messages: updates the metrics and wakes the
+    /// actor to deliver them.
     pub(super) fn copied(
         &self,
         result: Result<Appended, AppendError>,
@@ -154,12 +158,14 @@ impl TopicHandle {
         Ok(())
     }
 
-    /// Keeps the topic's life from ending while another topic writes to its log.
+    /// Returns a token that keeps this topic from finishing its unload while another topic writes
+    /// to its log.
     ///
     /// # Errors
-    /// `Retry`: it is ending.
+    /// `Retry` if the topic is already unloading.
     pub(super) fn hold(&self) -> Result<TaskTrackerToken, Fault> {
-        // Before it is looked at whether the topic ends, or that would not wait for it.
+        // Take the token before checking for closure; otherwise the unload might not wait for this
+        // write.
         let held = self.0.topic.writes.token();
         if self.0.entrance.is_closed() {
             return Err(Fault::retry(format!(
@@ -170,7 +176,8 @@ impl TopicHandle {
         Ok(held)
     }
 
-    /// What of the topic a publish touches on its way to the log, and what its answer does.
+    /// Returns the cache lines to prefetch for a publish: first those of the append, then those of
+    /// its completion callback.
     pub fn lines(&self) -> ([Lines; 3], [Lines; 4]) {
         let shared = &self.0;
         let log = shared.log.as_ref().map(TopicLog::lines_of_write).unwrap_or_default();
@@ -179,7 +186,7 @@ impl TopicHandle {
         ([Lines::shared(shared), Lines::of(&*shared.topic), log], answer)
     }
 
-    /// Sends a batch to the log, if the topic's entrance lets it pass.
+    /// Appends a batch to the log if it passes the topic's admission control.
     fn append(
         &self,
         log: &TopicLog,
@@ -191,10 +198,12 @@ impl TopicHandle {
         let pinned = self.clone();
         let shared = &pinned.0;
         let (now, count) = (Clock::tick(batch.arrived), batch.batch.len() as u64);
-        // Before the entrance lets it pass: who closes that waits for all that passed.
+        // Take the token before admission, so that closing the topic waits for every admitted
+        // write.
         let write = shared.topic.writes.token();
         let level = shared.topic.persistence();
-        // Who publishes to a topic that has ended here is to look for it elsewhere, and not to wait for the store.
+        // If the topic is closed, the producer must look it up again instead of waiting for remote
+        // storage to recover.
         if let Err(fault) = shared.deps.storage.check(level)
             && !shared.entrance.is_closed()
         {
@@ -234,7 +243,8 @@ impl TopicHandle {
                 }
                 result => done(answer(&shared.topic, result)),
             }
-            // A turn before the write would find nothing, and no other would follow.
+            // In async mode, wake the actor only after the write: an earlier turn would find
+            // nothing, and no later wake-up would follow.
             let later = shared.log.as_ref().filter(|_| is_unwritten).cloned();
             let offer = move || {
                 pinned.0.deps.arrivals.add(&pinned.0.signals, now);
@@ -260,7 +270,7 @@ fn answer(
     })
 }
 
-/// What a client is told when the log could not take its message or its ack.
+/// Converts a log append error into the error returned to the client for its publish or ack.
 pub(super) fn append_fault(topic: &TopicIdentity, error: &AppendError) -> Fault {
     Fault::new(error.kind(), format!("topic `{}`: {error}", topic.name))
 }
