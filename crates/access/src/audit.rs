@@ -1,11 +1,11 @@
-//! The audit log: who changed what, and who was denied.
+//! The queue of the audit log, which records administrative changes and denied calls.
 //!
-//! Calls hand in what happened and are answered once that is on the disk. One task writes it to a topic like
-//! any other, which people read, subscribe to and keep as long as they like; nobody else can write there. How a
-//! line looks, and that none can be changed unseen, is up to [`danube_keys::Chain`].
+//! A call submits an entry and waits until it is stored. One task appends the entries to the audit
+//! topic, which clients may read but not write. [`danube_keys::Chain`] defines the tamper-evident
+//! format.
 //!
-//! Law: no administrative change is made while the log cannot be written. Denials never fill the disk: above
-//! so many in a second they are counted.
+//! Invariant: no administrative change starts while the audit log is known to be unwritable.
+//! Denials above a rate limit are only counted, so they cannot fill the disk.
 
 use danube_core::{Fault, WallMs};
 use danube_keys::AuditEntry;
@@ -15,20 +15,20 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::{mpsc, oneshot};
 
-/// Entries that may wait for the log.
+/// Capacity of the queue of audit entries that wait to be written.
 const WAITING_MAX: usize = 1_024;
-/// Denials in one second that get a line.
+/// Maximum number of denials per second that get their own audit entry.
 const DENIALS_MAX: u32 = 20;
 
-/// What is written, and who waits for it.
+/// An audit entry and the sender for the result of its write.
 type Wanted = (AuditEntry, oneshot::Sender<Result<(), Fault>>);
 
-/// Where calls hand in what happened.
+/// The handle through which calls submit entries to the audit log.
 pub struct Audit {
     entries: mpsc::Sender<Wanted>,
 
     denials: Mutex<Denials>,
-    /// The last line was not written.
+    /// Whether the most recent write to the audit log failed.
     is_failing: Arc<AtomicBool>,
 }
 
@@ -40,7 +40,7 @@ pub struct AuditQueue {
     pub is_failing: Arc<AtomicBool>,
 }
 
-/// How many denials there were.
+/// Rate limiter for the audit entries of denied calls.
 #[derive(Default)]
 struct Denials {
     second: u64,
@@ -49,7 +49,8 @@ struct Denials {
 }
 
 impl Denials {
-    /// Whether one at `now` gets a line; then how many before it got none.
+    /// Returns the number of denials skipped since the last logged one, or `None` if the denial at
+    /// `now` exceeds the rate limit.
     fn take(&mut self, now: WallMs) -> Option<u64> {
         if self.second != now.0 / 1_000 {
             (self.second, self.written) = (now.0 / 1_000, 0);
@@ -72,7 +73,8 @@ impl Audit {
         (Audit { entries: tx, denials: Mutex::default(), is_failing }, queue)
     }
 
-    /// Writes who was denied what, unless there were too many just now.
+    /// Writes a denial to the audit log and waits for the write. Above the rate limit, only counts
+    /// it.
     pub(crate) async fn denied(&self, entry: AuditEntry) {
         let missed = self.denials.lock().take(entry.at);
         if let Some(missed) = missed
@@ -82,7 +84,8 @@ impl Audit {
         }
     }
 
-    /// The same, without waiting for the log.
+    /// Queues a denial for the audit log without waiting. Only counts it if the queue is full or
+    /// the rate limit is exceeded.
     pub(crate) fn denied_meanwhile(&self, entry: AuditEntry) {
         let mut denials = self.denials.lock();
         let Some(missed) = denials.take(entry.at) else { return };
@@ -92,10 +95,11 @@ impl Audit {
         }
     }
 
-    /// Writes an entry; when this returns, it is as safe as the log's topic promises.
+    /// Writes an audit entry and waits until it is as durable as the audit topic is configured to
+    /// be.
     ///
     /// # Errors
-    /// Why it is not written.
+    /// The write error, or `Retry` if the broker is stopping.
     pub(crate) async fn write(&self, entry: AuditEntry) -> Result<(), Fault> {
         let (written, answer) = oneshot::channel();
         let stopping = || Fault::retry("the broker is stopping; try again");
@@ -103,7 +107,7 @@ impl Audit {
         answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Whether the last line could not be written.
+    /// Returns whether the most recent write to the audit log failed.
     pub(crate) fn is_failing(&self) -> bool {
         self.is_failing.load(Relaxed)
     }

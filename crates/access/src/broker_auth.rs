@@ -7,8 +7,8 @@ use danube_core::{Fault, FaultKind};
 use danube_keys::{BrokerTrust, NoBroker};
 use danube_wire::peer::HANDED_ON;
 
-/// Verifies the certificate and introduction of another broker. Without authentication in the
-/// cluster, it accepts every caller.
+/// Verifies the TLS certificate and the identity header of another broker. If the cluster has no
+/// authentication, accepts every caller.
 pub struct BrokerAuth(Option<BrokerTrust>);
 
 impl BrokerAuth {
@@ -16,10 +16,10 @@ impl BrokerAuth {
         BrokerAuth(trust)
     }
 
-    /// Whether a broker of this cluster makes a call. That is found out once for a connection.
+    /// Checks that the caller is a broker of this cluster. Success is cached for the connection.
     ///
     /// # Errors
-    /// `Unauthenticated`, with what is wrong.
+    /// `Unauthenticated`, with the reason.
     pub fn admit(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<(), Fault> {
         let Some(trust) = &self.0 else { return Ok(()) };
         let peer = peer.ok_or_else(|| no_broker(NoBroker::NoCertificate))?;
@@ -33,7 +33,7 @@ impl BrokerAuth {
     }
 }
 
-/// The refusal of who calls as a broker and is none.
+/// Builds the `Unauthenticated` error for a caller that falsely claims to be a broker.
 pub(crate) fn no_broker(why: NoBroker) -> Fault {
     Fault::new(
         FaultKind::Unauthenticated,

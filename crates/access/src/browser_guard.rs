@@ -22,7 +22,7 @@ const FOREIGN_HOST: &str = "refused: this loopback address is not known by the n
 #[derive(Debug, Clone)]
 pub struct BrowserGuard {
     is_loopback: bool,
-    /// Accepted on a loopback address, beside `localhost` and IP addresses.
+    /// Host names that a loopback listener accepts in addition to `localhost` and IP addresses.
     names: Arc<[String]>,
 }
 

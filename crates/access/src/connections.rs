@@ -1,14 +1,12 @@
-//! How many connections there may be, and what becomes of one too many.
+//! Listeners and their connection limits.
 //!
-//! Files and connections share the descriptors that the system gives a process. A part of them is kept
-//! for files, one for probes and the console, and one for administrators where they have an address of
-//! their own; the rest is for clients.
-//! A connection above its part is closed at once, so that whoever makes it can try again later instead
-//! of waiting for nothing, and so is one that does not say in time what it wants, or, where a token is asked
-//! for, who it is.
+//! The process's file descriptors are divided among files, HTTP (probes and console), the admin
+//! listener if there is one, and clients. A connection over its listener's limit is closed at once,
+//! so the client can retry. A connection is also closed if it does not send its first bytes, or a
+//! required token, in time.
 //!
-//! Law: no number of clients takes a file from the log, or its answer from a probe. Whoever is not known takes
-//! no more than a part of the seats from those who are.
+//! Invariant: clients cannot use up the descriptors reserved for the log or for probes, and
+//! unauthenticated connections from one network hold only a fraction of the slots.
 
 mod handshakes;
 
@@ -36,56 +34,57 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tonic::transport::server::{Connected, TcpIncoming};
 
-/// Fewest descriptors that a broker starts with.
+/// Minimum file descriptor limit that a broker needs to start.
 const DESCRIPTORS_MIN: u64 = 256;
-/// What counts where the system sets no limit.
+/// Upper bound on the file descriptor limit, also used when the system sets none.
 const DESCRIPTORS_MAX: u64 = 1 << 20;
-/// Fewest descriptors that are kept for files.
+/// Minimum number of descriptors reserved for files rather than connections.
 const FILES_MIN: u64 = 64;
-/// Most connections of administrators, and most for HTTP.
+/// Upper bound on the connection limit of the admin listener and of the HTTP listener.
 const OPERATORS_MAX: u64 = 1_024;
-/// Most connections of other brokers.
+/// Maximum number of connections from other brokers.
 const BROKERS_MAX: usize = 256;
-/// How long nobody is let in after the system refused to.
+/// Delay before accepting connections again after `accept` fails.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Time after which a silent peer is asked whether it is still there.
+/// Idle time after which TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(20);
-/// How long it may take until it is known what a connection speaks.
+/// Timeout for a new connection's TLS handshake, and again for its first `PREFACE_LEN` bytes.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes by which that is known: as many as HTTP/2 begins with.
+/// Length of the HTTP/2 connection preface in bytes, which is enough to detect the protocol.
 const GREETING_LEN: usize = 24;
-/// How long it may take after that until a call brings a good token, where one is asked for.
+/// Time that a connection has to present a valid token after its first bytes, if authentication is
+/// on.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The part of the seats that connections of one network may have which did not bring one yet.
+/// Unauthenticated connections from one network may hold a listener's slots divided by this number.
 const PART: usize = 8;
 
-/// Connections of each address: of clients, of administrators, and for HTTP.
+/// The connection slots of the client, admin and HTTP listeners, in that order.
 #[derive(Debug)]
 pub struct Connections(pub [Arc<Seats>; 3]);
 
-/// Those of one address.
+/// The connection limit and the open connections of one listener.
 #[derive(Debug)]
 pub struct Seats {
     name: &'static str,
     max: usize,
     free: Arc<Semaphore>,
     refused: AtomicU64,
-    /// Whether a client has to bring a token.
+    /// Whether connections must present a valid token before a timeout.
     wants_token: bool,
-    /// Connections of a network that may be unknown at a time, and those that are.
+    /// Maximum number of unauthenticated connections from one network.
     strangers_max: usize,
     strangers: Mutex<HashMap<IpAddr, usize>>,
     failures: Failures,
-    /// Who sits there.
+    /// The open connections of this listener.
     peers: Arc<Peers>,
 }
 
-/// How many descriptors this process may have.
+/// Returns the file descriptor limit of this process.
 fn descriptors() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(DESCRIPTORS_MAX).min(DESCRIPTORS_MAX)
 }
 
-/// How many connections each address may have, of so many descriptors.
+/// Divides `descriptors` into the connection limits of the client, admin and HTTP listeners.
 fn shares(descriptors: u64, has_admin_address: bool) -> [u64; 3] {
     let files = (descriptors / 8).max(FILES_MIN);
     let operators = (descriptors / 16).min(OPERATORS_MAX);
@@ -93,10 +92,10 @@ fn shares(descriptors: u64, has_admin_address: bool) -> [u64; 3] {
     [descriptors.saturating_sub(files + admins + operators), admins, operators]
 }
 
-/// Whether a broker can work with what the system gives it.
+/// Checks that the file descriptor limit is high enough to run a broker.
 ///
 /// # Errors
-/// A sentence with what to do.
+/// A message that explains how to raise the limit.
 pub fn check() -> Result<(), String> {
     match descriptors() {
         DESCRIPTORS_MIN.. => Ok(()),
@@ -108,7 +107,8 @@ pub fn check() -> Result<(), String> {
 }
 
 impl Connections {
-    /// As many as the system allows now. `is_secured`: a token is asked for.
+    /// Derives the connection limits from the current file descriptor limit. `is_secured` means
+    /// that calls need a token.
     pub fn new(has_admin_address: bool, is_secured: bool) -> Connections {
         let shares = shares(descriptors(), has_admin_address);
         let seats = |at: usize| {
@@ -118,7 +118,8 @@ impl Connections {
                 max,
                 free: Arc::new(Semaphore::new(max)),
                 refused: AtomicU64::new(0),
-                // People sign in at the last one, which takes as long as it takes.
+                // The HTTP listener has no token timeout: users need time to sign in to the
+                // console.
                 wants_token: is_secured && at < 2,
                 strangers_max: if is_secured { max / PART } else { max },
                 strangers: Mutex::default(),
@@ -129,12 +130,12 @@ impl Connections {
         Connections([seats(0), seats(1), seats(2)])
     }
 
-    /// Everybody who is connected.
+    /// Returns the open connections of the client, admin and HTTP listeners.
     pub fn peers(&self) -> Vec<Peer> {
         self.0.iter().flat_map(|seats| seats.peers.all()).collect()
     }
 
-    /// By address: those that there are, and how many were refused.
+    /// Returns the numbers of open and of refused connections for each listener.
     pub fn counts(&self) -> [(u64, u64); 3] {
         self.0.each_ref().map(|seats| {
             let open = seats.max - seats.free.available_permits();
@@ -142,7 +143,8 @@ impl Connections {
         })
     }
 
-    /// Handshakes that came to nothing, over all addresses, in the order of [`FAILURES`].
+    /// Returns the failed handshakes of all listeners, counted by reason in the order of
+    /// [`FAILURES`].
     pub fn failures(&self) -> [u64; FAILURES.len()] {
         let counts = self.0.each_ref().map(|seats| seats.failures.counts());
         std::array::from_fn(|at| counts.iter().map(|count| count[at]).sum())
@@ -150,7 +152,8 @@ impl Connections {
 }
 
 impl Seats {
-    /// Those for other brokers, who have to prove it in time where the cluster is secured.
+    /// Creates the connection slots for other brokers. In a secured cluster, they must authenticate
+    /// before a timeout.
     pub fn of_brokers(is_secured: bool) -> Arc<Seats> {
         Arc::new(Seats {
             name: "raft",
@@ -167,7 +170,7 @@ impl Seats {
 
     fn take(&self) -> Option<OwnedSemaphorePermit> {
         let seat = Arc::clone(&self.free).try_acquire_owned().ok();
-        // Told once: those who are refused come again.
+        // Log only the first refusal, because refused clients keep retrying.
         if seat.is_none() && self.refused.fetch_add(1, Relaxed) == 0 {
             tracing::warn!(
                 address = self.name,
@@ -180,7 +183,8 @@ impl Seats {
         seat
     }
 
-    /// Lets one more of a network in that is not known yet.
+    /// Counts a new unauthenticated connection against its network. Returns `None` if that network
+    /// is at its limit.
     fn greet(self: &Arc<Seats>, from: IpAddr) -> Option<Stranger> {
         let network = network(from);
         let mut strangers = self.strangers.lock();
@@ -194,7 +198,8 @@ impl Seats {
     }
 }
 
-/// What one party has of addresses: one of IPv4, half the digits of IPv6.
+/// Returns the network that connection limits count `address` under: the IPv4 address itself, or
+/// the IPv6 /64 prefix.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -202,7 +207,7 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// A connection that counts for its network as long as nobody knows who it is.
+/// Guard that counts a connection against its network's limit until it authenticates.
 struct Stranger {
     network: IpAddr,
     seats: Arc<Seats>,
@@ -220,11 +225,11 @@ impl Drop for Stranger {
     }
 }
 
-/// A listener that lets in only as many as there are seats.
+/// A TCP listener that enforces a connection limit and optionally terminates TLS.
 pub struct Door {
     incoming: TcpIncoming,
     seats: Arc<Seats>,
-    /// Where TLS is spoken.
+    /// Pending TLS handshakes; `None` on a plaintext listener.
     handshakes: Option<Handshakes>,
 }
 
@@ -255,13 +260,13 @@ impl Door {
         }
     }
 
-    /// All who are let in, one after the other.
+    /// Converts the listener into a stream of accepted connections.
     pub fn stream(self) -> impl Stream<Item = io::Result<Seated>> {
         stream::unfold(self, |mut door| async move { Some((Ok(door.next().await), door)) })
     }
 }
 
-/// A connection with its seat, of which nobody knows yet what it speaks.
+/// An accepted TCP connection that holds a slot, before TLS detection and handshake.
 struct Arrived {
     stream: TcpStream,
     from: SocketAddr,
@@ -273,7 +278,7 @@ async fn accept(incoming: &mut TcpIncoming, seats: &Arc<Seats>) -> Arrived {
     loop {
         match incoming.next().await {
             Some(Ok(stream)) => {
-                // One that is gone already has no address.
+                // `peer_addr` fails if the client has already disconnected.
                 if let Ok(from) = stream.peer_addr()
                     && let Some(stranger) = seats.greet(from.ip())
                     && let Some(seat) = seats.take()
@@ -281,13 +286,13 @@ async fn accept(incoming: &mut TcpIncoming, seats: &Arc<Seats>) -> Arrived {
                     return Arrived { stream, from, stranger, seat };
                 }
             }
-            // It ended before anybody looked at it.
+            // The client disconnected before the connection was accepted.
             Some(Err(error))
                 if matches!(
                     error.kind(),
                     ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset
                 ) => {}
-            // It would say the same again at once, and for as long as it takes.
+            // Back off: an immediate retry would fail the same way and spin.
             Some(Err(error)) => {
                 tracing::debug!(address = seats.name, %error, "nobody can be let in");
                 tokio::time::sleep(PAUSE).await;
@@ -297,23 +302,23 @@ async fn accept(incoming: &mut TcpIncoming, seats: &Arc<Seats>) -> Arrived {
     }
 }
 
-/// What bytes pass: nothing, or TLS.
+/// A plaintext or TLS byte stream.
 type Pipe = Either<TcpStream, Box<TlsStream<BufReader<TcpStream>>>>;
 
-/// A connection with its seat, which is free again once it is closed.
+/// An accepted connection. Dropping it frees its connection slot.
 pub struct Seated {
     stream: Pipe,
-    /// Until it has said what it has to.
+    /// Present until the connection has sent its first bytes and, if required, authenticated.
     newcomer: Option<Newcomer>,
     present: Present,
     _seat: OwnedSemaphorePermit,
 }
 
-/// What a connection has to say, and by when.
+/// What a new connection must still send before its deadline.
 struct Newcomer {
-    /// Bytes that are to come until it is known what it speaks.
+    /// Bytes still to be received before the protocol can be detected.
     missing: usize,
-    /// Where it has to bring a token as well.
+    /// Present if the connection must also authenticate.
     stranger: Option<Stranger>,
     until: Pin<Box<Sleep>>,
 }
@@ -443,7 +448,7 @@ mod tests {
         assert_eq!(open.strangers_max, open.max);
     }
 
-    /// Reads once from a connection that had its time.
+    /// Expires the connection's deadline, then reads one byte.
     async fn read_late(seated: &mut Seated) -> io::Result<u8> {
         if let Some(newcomer) = &mut seated.newcomer {
             newcomer.until = Box::pin(tokio::time::sleep(Duration::ZERO));

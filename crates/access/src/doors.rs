@@ -1,9 +1,8 @@
-//! What is said to who comes to the wrong door.
+//! Error responses for requests that reach the wrong port or lack TLS.
 //!
-//! gRPC has one address for clients and administrators, unless administration was given one of its
-//! own; people, probes and Prometheus have another. Whoever asks at one of them for what another
-//! serves is told where that is, in the protocol that they speak; and so is whoever comes without TLS to
-//! an address that speaks it.
+//! Clients and administrators share one gRPC port unless a separate admin port is configured; the
+//! console, probes and metrics use an HTTP port. A misdirected request receives the correct port in
+//! its own protocol.
 
 use crate::peer::Peer;
 use axum::Router;
@@ -19,18 +18,20 @@ use std::sync::Arc;
 use tonic::Status;
 use tonic::service::Routes;
 
-/// What may be asked without TLS, and by anybody.
+/// HTTP paths of the health probes, which need neither TLS nor a token.
 pub(crate) const PROBES: [&str; 2] = ["/healthz", "/readyz"];
-/// The same where [`open_metrics`](crate::SecurityOptions::open_metrics) says so.
+/// HTTP path of the metrics. It needs neither TLS nor a token if
+/// [`open_metrics`](crate::SecurityOptions::open_metrics) is set.
 pub const METRICS: &str = "/metrics";
 
-/// Packages of the services that administrators ask.
+/// Protobuf packages of the services on the admin port.
 const ADMIN_PACKAGES: [&str; 2] = ["danube_admin", "danube.control.v1"];
-/// Packages of those that clients ask.
+/// Protobuf packages of the services on the client port.
 const CLIENT_PACKAGES: [&str; 4] =
     ["danube", "danube.task.v1", "danube_schema", "danube.stream.v1"];
 
-/// `routes`, served at `here`, with an answer for all that they do not serve.
+/// Adds a fallback to the gRPC `routes` served at `here` that names the correct port for unmatched
+/// requests.
 pub fn tell_strangers(routes: Routes, here: SocketAddr, at: Addresses) -> Router {
     let stranger = move |request: Request| async move {
         if is_grpc(request.headers()) {
@@ -46,7 +47,7 @@ pub fn tell_strangers(routes: Routes, here: SocketAddr, at: Addresses) -> Router
     routes.into_axum_router().fallback(stranger)
 }
 
-/// `router`, with an answer for gRPC, which it does not serve.
+/// Makes the HTTP `router` reject gRPC requests with an error that names the correct port.
 pub fn tell_callers(router: Router, at: Addresses) -> Router {
     router.layer(from_fn(move |request: Request, next: Next| async move {
         match is_grpc(request.headers()) {
@@ -56,8 +57,8 @@ pub fn tell_callers(router: Router, at: Addresses) -> Router {
     }))
 }
 
-/// What an address for HTTP serves without TLS although it speaks it: probes, what is open to everybody, and this
-/// machine, where nobody is on the way.
+/// Returns a predicate for the plaintext requests that a TLS-enabled HTTP listener still serves:
+/// loopback clients, probes, and metrics if `open_metrics` is set.
 pub fn may_be_read(open_metrics: bool) -> impl Fn(&Peer, &str) -> bool + Clone {
     move |peer, path| {
         peer.address().ip().to_canonical().is_loopback()
@@ -66,8 +67,8 @@ pub fn may_be_read(open_metrics: bool) -> impl Fn(&Peer, &str) -> bool + Clone {
     }
 }
 
-/// `router`, with an answer for who comes without TLS and asks for what may not be read on the way.
-/// `authority` is the file with the certificate that clients need.
+/// Makes `router` reject plaintext requests on a TLS listener unless `allows_plaintext` accepts
+/// them. The error names `authority`, the CA certificate file that clients need.
 pub fn tell_the_exposed(
     router: Router,
     authority: Option<&Path>,
@@ -107,7 +108,8 @@ fn refused(status: Status) -> Response {
     Response::from_parts(parts, Body::empty())
 }
 
-/// `path` is `/package.Service/Method`.
+/// Builds the error message for a gRPC call that this port does not serve. `path` is
+/// `/package.Service/Method`.
 fn sentence(path: &str, here: SocketAddr, at: Addresses) -> String {
     let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     let package = service.rsplit_once('.').map_or("", |(package, _)| package);

@@ -4,29 +4,30 @@ use danube_core::name::PrincipalName;
 use danube_keys::{TlsServer, TokenKey};
 use std::path::PathBuf;
 
-/// Who is let in.
+/// A broker's authentication, TLS and quota settings.
 #[derive(Debug, Clone, Default)]
 pub struct SecurityOptions {
-    /// Reads the tokens that every call must bring. Without it, whoever reaches an address may do
-    /// anything there.
+    /// Key that verifies the token of every call. Without it, any client that can connect has full
+    /// access.
     pub tokens: Option<TokenKey>,
-    /// Whom no binding has to allow anything.
+    /// Principals that have every permission without a role binding.
     pub super_admins: Vec<PrincipalName>,
-    /// Speaks TLS at every address. Without it, whoever is on the way reads along.
+    /// Enables TLS on every listener. Without it, traffic is unencrypted.
     pub tls: Option<TlsServer>,
-    /// Where the certificate is that clients know this broker by, if it is none that they have anyway.
+    /// Path of the CA certificate that clients need to verify this broker, unless they trust it by
+    /// default.
     pub authority: Option<PathBuf>,
-    /// What each of those who have a token may use.
+    /// Limits that apply to each authenticated principal.
     pub quota: Quota,
-    /// Whether `/metrics` is answered without one.
+    /// Whether `/metrics` is served without a token.
     pub open_metrics: bool,
 }
 
 /// What one principal may use of a broker, over all its connections; 0 means unlimited.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Quota {
-    /// Connections.
+    /// Maximum number of open connections per principal.
     pub max_connections: u32,
-    /// Messages that it publishes, per second.
+    /// Maximum number of messages that a principal may publish per second.
     pub max_publish_rate: u32,
 }

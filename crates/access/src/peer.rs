@@ -1,9 +1,8 @@
-//! Who is at the other end of a connection, and what it has open here.
+//! Per-connection state: the client's identity and its open producers and consumers.
 //!
-//! The listener makes a [`Peer`] for each connection. Whoever serves its client says once where to ask for what
-//! that has open, and is asked when somebody wants to know; no message passes here.
-//!
-//! Law: a peer is on the list as long as its connection is open.
+//! The listener creates a [`Peer`] for each connection and lists it while the connection is open.
+//! Handlers register a [`RoleSource`] once and are queried on demand, so this is not on the message
+//! path.
 
 use crate::quota::{Connected, Quotas};
 use danube_broker_telemetry::Clock;
@@ -19,15 +18,15 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use tonic::codegen::http::{HeaderMap, Request, Uri, header};
 
-/// Producers on the compatible wire that are remembered of one connection.
+/// Maximum number of compatible-API producers remembered per connection.
 const PRODUCERS_MAX: usize = 10_000;
-/// Characters of a client's name for itself that are kept.
+/// Maximum length of a stored `User-Agent` value, in characters.
 const CLIENT_LEN_MAX: usize = 120;
 
-/// What a client speaks; of several the last one here.
+/// The protocol that a client uses. If it uses several, the last variant in this order is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wire {
-    /// It has not said anything yet.
+    /// The client has not sent a request yet.
     Silent,
     Http,
     Administration,
@@ -35,7 +34,7 @@ enum Wire {
     Native,
 }
 
-/// All of them, by number, with their names.
+/// The name of each protocol, indexed by its discriminant.
 const WIRES: [(Wire, &str); 5] = [
     (Wire::Silent, ""),
     (Wire::Http, "http"),
@@ -45,12 +44,12 @@ const WIRES: [(Wire, &str); 5] = [
 ];
 
 impl Wire {
-    /// By the path of a request, which for gRPC is `/package.Service/Method`.
+    /// Classifies a request by its path, which for gRPC is `/package.Service/Method`.
     fn of(path: &str) -> Wire {
         let begins = |package: &str| path.starts_with(package);
         match () {
             () if begins("/danube.stream.") => Wire::Native,
-            // Subjects are managed by all kinds of clients.
+            // All kinds of clients use the schema service, so it does not imply the compatible API.
             () if ["/danube_admin.", "/danube.control.", "/danube_schema."]
                 .into_iter()
                 .any(begins) =>
@@ -63,12 +62,13 @@ impl Wire {
     }
 }
 
-/// Something that a client has open.
+/// A producer or consumer that a client has open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// It publishes to a topic.
+    /// A producer on the given topic.
     Producer(TopicId),
-    /// It has joined a topic; without an id it waits beside one that is not loaded, and holds no message.
+    /// A consumer. `id` is `None` for a dormant consumer, whose topic is not loaded and which has
+    /// no messages in flight.
     Consumer { topic: TopicId, subscription: SubscriptionName, id: Option<ConsumerId> },
 }
 
@@ -79,7 +79,7 @@ impl Role {
         }
     }
 
-    /// The consumer that may hold messages.
+    /// Returns the consumer id; `None` for a producer or a dormant consumer.
     pub fn consumer(&self) -> Option<ConsumerId> {
         match self {
             Role::Producer(_) => None,
@@ -88,9 +88,9 @@ impl Role {
     }
 }
 
-/// Whoever serves a client and knows what that has open.
+/// A handler that can list the producers and consumers that it serves for a client.
 pub trait Serves: Send + Sync {
-    /// Adds all of it.
+    /// Appends the client's open producers and consumers to `roles`.
     fn tell(&self, roles: &mut Vec<Role>);
 }
 
@@ -100,7 +100,8 @@ impl Serves for Role {
     }
 }
 
-/// Tells one connection of a client from all others, also where another broker hands its calls on. It gives no right.
+/// Identifies a client connection, even in calls that another broker forwards. It grants no
+/// permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Connection(pub u64);
 
@@ -116,20 +117,21 @@ struct Known {
     is_broker: AtomicBool,
     since: WallMs,
     wire: AtomicU8,
-    /// What it calls itself.
+    /// The client's `User-Agent` header.
     client: OnceLock<String>,
-    /// The address that it has dialled, which may be a load balancer's.
+    /// The URL that the client dialled, which may be a load balancer's.
     dialled: OnceLock<String>,
-    /// Whom the token of its first call names.
+    /// The principal of the first authenticated call on this connection.
     principal: OnceLock<Connected>,
     open: Mutex<Open>,
 }
 
 #[derive(Default)]
 struct Open {
-    /// Who serves it; they go when what they serve is closed.
+    /// The handlers that serve this client. Each is dropped when its stream closes.
     servers: Vec<Weak<dyn Serves>>,
-    /// On the compatible wire a producer is not closed; its topic knows whether it lives.
+    /// Producers of the compatible API. They are never closed explicitly; only their topic knows
+    /// whether they are alive.
     producers: BTreeSet<ProducerId>,
 }
 
@@ -140,7 +142,8 @@ impl fmt::Debug for Peer {
 }
 
 impl Peer {
-    /// `is_exposed`: it came without TLS to an address that speaks it.
+    /// Creates the state of a new connection. `is_exposed` means that it is plaintext on a TLS
+    /// listener.
     pub(crate) fn new(
         address: SocketAddr,
         is_exposed: bool,
@@ -169,57 +172,59 @@ impl Peer {
         self.0.connection
     }
 
-    /// Whether others can read along although this address speaks TLS.
+    /// Returns whether this is a plaintext connection to a TLS listener.
     pub(crate) fn is_exposed(&self) -> bool {
         self.0.is_exposed
     }
 
-    /// When it connected.
+    /// Returns the time at which the client connected.
     pub fn since(&self) -> WallMs {
         self.0.since
     }
 
-    /// What it speaks; empty before its first call.
+    /// Returns the name of the client's protocol; empty before its first call.
     pub fn wire(&self) -> &'static str {
         WIRES.get(usize::from(self.0.wire.load(Relaxed))).map_or("", |(_, name)| name)
     }
 
-    /// What it calls itself; empty if it does not.
+    /// Returns the client's `User-Agent`; empty if it sent none.
     pub fn client(&self) -> &str {
         self.0.client.get().map_or("", String::as_str)
     }
 
-    /// The URL that it has dialled, if its first call says that with a port.
+    /// Returns the URL that the client dialled, if a request included it with a port.
     pub fn dialled(&self) -> Option<&str> {
         self.0.dialled.get().map(String::as_str)
     }
 
-    /// Whom its token names; empty where nobody is asked for one.
+    /// Returns the connection's authenticated principal; empty if there is none.
     pub fn principal(&self) -> &str {
         self.0.principal.get().map_or("", Connected::name)
     }
 
-    /// What it has shown in TLS: it has the key of the first, which may be anybody's work.
+    /// Returns the client's TLS certificate chain. The client holds the key of the first
+    /// certificate, but the issuer is not verified.
     pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
         &self.0.certificates
     }
 
-    /// Whether it has proved to be a broker of this cluster.
+    /// Returns whether the peer has authenticated as a broker of this cluster.
     pub(crate) fn is_broker(&self) -> bool {
         self.0.is_broker.load(Relaxed)
     }
 
-    /// Notes that it has. Its connection counts for none of the clients whose calls it hands on.
+    /// Marks the peer as an authenticated broker. Its connection does not count against the quotas
+    /// of clients whose calls it forwards.
     pub(crate) fn calls_as_broker(&self) {
         self.0.is_broker.store(true, Relaxed);
     }
 
-    /// Whether a call has brought a good token, or a broker calls.
+    /// Returns whether the peer has presented a valid token or authenticated as a broker.
     pub(crate) fn is_known(&self) -> bool {
         self.0.principal.get().is_some() || self.is_broker()
     }
 
-    /// Notes whom the token of a call names. The connection counts for who was the first.
+    /// Counts the connection against the quota of `who`, unless it has already authenticated.
     ///
     /// # Errors
     /// As [`Quotas::connect`].
@@ -227,16 +232,17 @@ impl Peer {
         if self.is_known() {
             return Ok(());
         }
-        // One of two first calls at a time, or the second would be a connection too many.
+        // Serialize concurrent first calls, or the connection would be counted twice.
         let _turn = self.0.open.lock();
         if !self.is_known() {
-            // Nobody else sets it meanwhile.
+            // Cannot fail: the principal is unset and the lock is held.
             let _ = self.0.principal.set(quotas.connect(who)?);
         }
         Ok(())
     }
 
-    /// Takes from a request what it says of its client: nothing, but for the first ones.
+    /// Records the client's protocol, dialled URL and `User-Agent`. Does nothing once this protocol
+    /// or a higher-ranked one has been seen.
     fn hear(&self, uri: &Uri, headers: &HeaderMap) {
         let wire = Wire::of(uri.path()) as u8;
         if wire <= self.0.wire.load(Relaxed) {
@@ -253,7 +259,8 @@ impl Peer {
         }
     }
 
-    /// From now on `server` is asked what the client has open, for as long as it is there.
+    /// Registers a handler to be queried for the client's producers and consumers until it is
+    /// dropped.
     pub fn served_by(&self, server: Weak<dyn Serves>) {
         let servers = &mut self.0.open.lock().servers;
         if servers.len() == servers.capacity() {
@@ -262,7 +269,7 @@ impl Peer {
         servers.push(server);
     }
 
-    /// Remembers a producer of the compatible wire.
+    /// Records that this connection uses a producer of the compatible API.
     pub fn publishes_as(&self, producer: ProducerId) {
         let producers = &mut self.0.open.lock().producers;
         if producers.insert(producer) && producers.len() > PRODUCERS_MAX {
@@ -270,7 +277,8 @@ impl Peer {
         }
     }
 
-    /// What it has open; `lives` tells which producers of the compatible wire are still there.
+    /// Returns the client's open producers and consumers. `lives` reports whether a compatible-API
+    /// producer still exists.
     pub fn roles(&self, lives: impl Fn(ProducerId) -> bool) -> Vec<Role> {
         let (servers, mut producers) = {
             let open = self.0.open.lock();
@@ -286,7 +294,8 @@ impl Peer {
     }
 }
 
-/// Has the peer of a request hear it.
+/// Records the client details of `request` in its connection's [`Peer`], and returns the request
+/// unchanged.
 pub fn hear<B>(request: Request<B>) -> Request<B> {
     if let Some(peer) = request.extensions().get::<Peer>() {
         peer.hear(request.uri(), request.headers());
@@ -294,12 +303,12 @@ pub fn hear<B>(request: Request<B>) -> Request<B> {
     request
 }
 
-/// Those whose connections are open.
+/// The registry of a listener's open connections.
 #[derive(Debug, Default)]
 pub struct Peers(Mutex<(u64, BTreeMap<u64, Peer>)>);
 
 impl Peers {
-    /// Puts a peer on the list, until the answer is dropped.
+    /// Registers `peer` until the returned guard is dropped.
     pub(crate) fn enter(self: &Arc<Peers>, peer: Peer) -> Present {
         let (last, open) = &mut *self.0.lock();
         *last += 1;
@@ -307,13 +316,13 @@ impl Peers {
         Present { peer, number: *last, peers: Arc::clone(self) }
     }
 
-    /// All of them, those who came first before the others.
+    /// Returns all open connections, oldest first.
     pub(crate) fn all(&self) -> Vec<Peer> {
         self.0.lock().1.values().cloned().collect()
     }
 }
 
-/// A peer's place on the list.
+/// Guard that keeps a connection listed in [`Peers`] until it is dropped.
 pub(crate) struct Present {
     pub(crate) peer: Peer,
     number: u64,

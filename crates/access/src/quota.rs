@@ -1,9 +1,8 @@
-//! What one principal may use of this broker, over all its connections together.
+//! Per-principal quotas on connections and publish rate, summed over all connections to this
+//! broker.
 //!
-//! Topics and namespaces have limits of their own, which count whoever comes. These count by who it is, so that
-//! one program that runs wild, or one person, takes nothing from the others.
-//!
-//! Law: more connections get nobody more of anything, and nor does coming back.
+//! Unlike topic and namespace limits, they keep one misbehaving client from starving others.
+//! Opening more connections or reconnecting does not raise a quota.
 
 use crate::options::Quota;
 use danube_catalog::security::Principal;
@@ -13,17 +12,17 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Principals that are remembered after they have gone.
+/// Number of tracked principals at which those without connections are evicted.
 const GONE_MAX: usize = 10_000;
 
-/// What all principals use.
+/// The quota usage of all principals on this broker.
 #[derive(Debug, Default)]
 pub struct Quotas {
     quota: Quota,
     used: Mutex<HashMap<Principal, Used>>,
 }
 
-/// What one of them uses.
+/// The quota usage of one principal.
 #[derive(Debug)]
 struct Used {
     connections: u32,
@@ -47,10 +46,10 @@ impl Quotas {
         look(used.entry(who.clone()).or_insert(Used { connections: 0, publishes }))
     }
 
-    /// Counts a connection for `who`, until the answer is dropped.
+    /// Counts a connection against the quota of `who` until the returned guard is dropped.
     ///
     /// # Errors
-    /// `Exhausted` if there are as many as there may be.
+    /// `Exhausted` if the principal is at its connection limit.
     pub(crate) fn connect(self: &Arc<Quotas>, who: &Principal) -> Result<Connected, Fault> {
         let max = self.quota.max_connections;
         self.with(who, |used| {
@@ -66,10 +65,10 @@ impl Quotas {
         Ok(Connected { quotas: Arc::clone(self), who: who.clone(), name: who.to_string() })
     }
 
-    /// Lets `who` publish `count` messages at `now`.
+    /// Charges `count` messages to the publish quota of `who`.
     ///
     /// # Errors
-    /// `Exhausted` if there were too many just now.
+    /// `Exhausted` if the principal is over its publish rate.
     pub fn publish(&self, who: &Principal, now: Tick, count: u64) -> Result<(), Fault> {
         let max = self.quota.max_publish_rate;
         if max == 0 {
@@ -98,7 +97,7 @@ impl Quotas {
     }
 }
 
-/// A connection that counts.
+/// Guard that counts one connection against a principal's quota until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Connected {
     quotas: Arc<Quotas>,
@@ -107,7 +106,7 @@ pub(crate) struct Connected {
 }
 
 impl Connected {
-    /// Whose it is.
+    /// Returns the name of the connection's principal.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }

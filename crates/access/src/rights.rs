@@ -1,4 +1,4 @@
-//! Roles and bindings as the wire has them, into those of the catalog and back.
+//! Converts roles and role bindings between their protobuf and catalog forms.
 
 use danube_catalog::security::{
     BINDING_ROLES_MAX, Binding, BindingKey, Permissions, Principal, PrincipalKind, Role, Scope,
@@ -21,7 +21,7 @@ pub fn role_definition(role: &Role) -> proto::RoleDefinition {
     }
 }
 
-/// What a binding is found by.
+/// Parses the scope and id that identify a role binding.
 pub fn key(scope: &str, resource: &str, id: &str) -> Result<BindingKey, Fault> {
     Ok(BindingKey { scope: Scope::parse(scope, resource)?, id: BindingId::parse(id)? })
 }
@@ -33,7 +33,7 @@ pub fn principal(kind: &str, name: &str) -> Result<Principal, Fault> {
 pub fn binding(said: Option<&proto::BindingDefinition>) -> Result<Binding, Fault> {
     let said = said.ok_or_else(|| Fault::invalid("the request has no binding"))?;
     let BindingKey { scope, id } = key(&said.scope, &said.resource_name, &said.id)?;
-    // One more than there may be is enough to be refused.
+    // One role over the limit is enough for validation to reject the binding.
     let roles = said.role_names.iter().take(BINDING_ROLES_MAX + 1);
     Ok(Binding {
         id,

@@ -3,25 +3,26 @@
 use std::time::Duration;
 use tonic::transport::Server;
 
-/// Pause between pings to a silent peer, and how long it may take to answer: together the time
-/// after which a frozen peer counts as gone.
+/// Interval between HTTP/2 pings to an idle peer. A peer that does not respond within
+/// `KEEPALIVE_TIMEOUT` is disconnected.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes that a peer may send ahead on one stream and on one connection: enough for the batches of
-/// a native client to flow without a pause for window updates.
+/// HTTP/2 flow-control window per stream, in bytes. It is large enough that publish batches do not
+/// stall on window updates.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Largest HTTP/2 frame taken: batches come in few pieces.
+/// Maximum HTTP/2 frame size accepted, in bytes; large so that a batch needs few frames.
 const FRAME_LEN_MAX: u32 = 256 << 10;
-/// Streams on one connection. An official client holds one per consumer, all on one connection.
+/// Maximum concurrent HTTP/2 streams per connection. Upstream Danube clients open one per consumer
+/// on a single connection.
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
 
-/// A server with what all addresses have in common. What the library allows of headers (16 KiB), of
-/// streams that are reset as soon as they are opened (20), and of time for the headers of HTTP/1 (30 s)
-/// is as we want it; tests hold it to that.
+/// Returns a server builder with the settings that all listeners share. Tests pin the library
+/// defaults that it relies on: 16 KiB of headers, 20 rapidly reset streams, and a 30 s HTTP/1
+/// header timeout.
 pub fn server() -> Server {
     Server::builder()
-        // For browsers and probes, which are told where to go if they come to gRPC by mistake.
+        // Lets browsers and probes that reach a gRPC port by mistake receive a helpful error.
         .accept_http1(true)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))

@@ -1,4 +1,5 @@
-//! The dry check: `CheckCompatibility` with sentences, and our own with everything in its place.
+//! Dry-run schema compatibility checks. `CheckCompatibility` reports violations as text; the native
+//! `CheckSchema` reports them as structured data.
 
 use crate::Schemas;
 use crate::verdict::{Answer, Question, answer};
@@ -66,7 +67,8 @@ async fn ask(schemas: &Schemas, question: Question) -> Result<Answer, Fault> {
     schemas.work(move |compiled| answer(compiled, &view, question)).await
 }
 
-/// Absent and empty mean the subject's own.
+/// Parses a compatibility mode. Absent or empty text yields `None`, which selects the subject's
+/// configured mode.
 fn mode(text: Option<&str>) -> Result<Option<Compatibility>, Fault> {
     text.filter(|text| !text.is_empty()).map(str::parse).transpose()
 }

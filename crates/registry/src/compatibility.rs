@@ -1,4 +1,4 @@
-//! What a subject promises about its versions: show it, and set it.
+//! RPC handlers that describe a schema subject and set its compatibility mode.
 
 use crate::Schemas;
 use crate::get::existing;

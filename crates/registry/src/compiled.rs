@@ -1,7 +1,5 @@
-//! Parsed schemas of registered versions, kept while they are used.
-//!
-//! Law: at most [`ENTRIES_MAX`] and [`DEFINITIONS_LEN_MAX`] are kept here; the one that was asked
-//! for longest ago gives way. Nothing is parsed while the lock is held.
+//! An LRU cache of parsed schema versions, bounded by [`ENTRIES_MAX`] and [`DEFINITIONS_LEN_MAX`].
+//! Parsing happens outside the lock.
 
 use crate::references::Pinned;
 use danube_catalog::{Catalog, Subject};
@@ -11,12 +9,13 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Schemas kept.
+/// Maximum number of parsed schemas in the cache.
 const ENTRIES_MAX: usize = 2_048;
-/// Bytes of their definitions together; parsed they take several times that.
+/// Maximum total size of the cached schemas' definitions, in bytes. Parsed schemas take several
+/// times as much.
 const DEFINITIONS_LEN_MAX: usize = 32 << 20;
 
-/// The cache.
+/// A thread-safe LRU cache of parsed schemas, keyed by schema id and version.
 #[derive(Default)]
 pub(crate) struct Compiled {
     kept: Mutex<Kept>,
@@ -36,11 +35,11 @@ struct Entry {
 }
 
 impl Compiled {
-    /// The schema of a version of `subject`, whose name is `name`.
+    /// Returns the parsed schema of a version of `subject`, parsing it on a cache miss.
     ///
     /// # Errors
-    /// `NotFound` when there is no such version; `Internal` when it does not parse any more, which
-    /// it did when it was registered.
+    /// `NotFound` if the version does not exist; `Internal` if its stored definition no longer
+    /// parses.
     pub(crate) fn get(
         &self,
         catalog: &Catalog,
@@ -64,7 +63,7 @@ impl Compiled {
         Ok(schema)
     }
 
-    /// Keeps a schema that was just registered.
+    /// Caches a newly registered schema; `len` is the size of its definition in bytes.
     pub(crate) fn put(&self, id: SchemaId, version: u32, schema: Arc<Schema>, len: usize) {
         self.kept.lock().put((id, version), schema, len);
     }

@@ -1,6 +1,5 @@
-//! Payloads for people: what Avro and Protobuf schemas read in the messages of a peek.
-//!
-//! Law: a payload that is not decoded is shown as it is; nothing here is an error.
+//! Decodes the Avro and Protobuf payloads of peeked messages to JSON for display. A payload that
+//! cannot be decoded is returned unchanged.
 
 use crate::Schemas;
 use crate::compiled::Compiled;
@@ -11,17 +10,17 @@ use danube_schema::PayloadLimits;
 use danube_wire::proto::control;
 use std::collections::BTreeSet;
 
-/// Longest text that is shown, in bytes; it may be many times the payload.
+/// Maximum size in bytes of a payload to decode, and of its decoded text, which can be much larger.
 const TEXT_LEN_MAX: usize = 64 << 10;
-/// What decoding one payload may cost.
+/// Resource limits for decoding one payload.
 const LIMITS: PayloadLimits =
     PayloadLimits { work_max: 200_000, depth_max: 64, unpacked_len_max: 1 << 20, faults_max: 1 };
 
-/// Adds what can be decoded to the answer. A producer chooses the schema id of its message, so only
-/// subjects that `caller` may use are applied.
+/// Adds decoded payloads to a peek response. A producer chooses the schema id of its message, so
+/// only subjects that `caller` may use are applied.
 ///
 /// # Errors
-/// `Exhausted` when too much such work waits.
+/// `Exhausted` if the queue of schema work is full.
 pub async fn decode(
     schemas: &Schemas,
     caller: &Caller,

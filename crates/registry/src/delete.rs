@@ -1,4 +1,4 @@
-//! `DeleteSchemaVersion`, and our own for all versions of a subject.
+//! RPC handlers that delete one schema version or all versions of a subject.
 
 use crate::Schemas;
 use danube_broker_access::guard::Caller;

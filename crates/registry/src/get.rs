@@ -1,6 +1,5 @@
-//! What the registry has: a version by its id, the latest of a subject, all versions, all subjects.
-//!
-//! A definition goes out exactly as it came in.
+//! RPC handlers that read schema versions and list subjects. Definitions are returned byte for byte
+//! as registered.
 
 use crate::Schemas;
 use danube_catalog::{SchemaVersion, Subject};
@@ -75,9 +74,10 @@ pub async fn subjects(
     Ok(proto::ListSubjectsResponse { subjects: subjects.collect() })
 }
 
-/// A subject that must be there.
+/// Returns the subject that was looked up, or an error: `Invalid` for a malformed name, otherwise
+/// `NotFound`.
 pub(crate) fn existing<'a>(found: Option<&'a Subject>, name: &str) -> Result<&'a Subject, Fault> {
-    // A name that cannot be is told as such, and not as one that nobody has registered.
+    // Report a malformed name as invalid rather than as not found.
     SubjectName::parse(name)?;
     found.ok_or_else(|| {
         Fault::not_found(format!(
@@ -108,7 +108,7 @@ fn response(
     }
 }
 
-/// The compatible wire counts seconds.
+/// Returns a version's creation time in Unix seconds, the unit of the compatible API.
 fn seconds(version: &SchemaVersion) -> u64 {
     version.created_at.0 / 1_000
 }

@@ -1,4 +1,4 @@
-//! Who changed a subject, or how a topic validates.
+//! Lists the change history of a schema subject or of a topic's validation settings.
 
 use crate::Schemas;
 use danube_catalog::{Promise, SubjectEvent, SubjectRecord, TopicSchemaRecord};
@@ -22,7 +22,7 @@ pub async fn list(
 
 fn of_subject(schemas: &Schemas, name: &SubjectName) -> Result<Vec<SchemaHistoryEntry>, Fault> {
     let view = schemas.catalog.view();
-    // Also of one that was deleted: that is what a history is for.
+    // Deleted subjects keep their history.
     let record = view.subject_record(name.as_str()).ok_or_else(|| {
         Fault::not_found(format!("schema subject `{name}` not found: nobody has registered it"))
     })?;

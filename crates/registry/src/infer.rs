@@ -1,4 +1,4 @@
-//! What messages without a schema look like, as JSON and as a first schema.
+//! Infers a JSON Schema from sampled messages.
 
 use crate::{Schemas, decode::decode};
 use danube_broker_access::guard::Caller;
@@ -6,10 +6,10 @@ use danube_core::Fault;
 use danube_wire::proto::control;
 use serde_json::Value;
 
-/// Those of the messages that are JSON, or that their schema reads as JSON.
+/// Returns the payloads that are JSON or that their schema decodes to JSON.
 ///
 /// # Errors
-/// `Exhausted` when too much waits for its turn.
+/// `Exhausted` if the queue of schema work is full.
 pub async fn documents(
     schemas: &Schemas,
     caller: &Caller,
@@ -26,7 +26,7 @@ pub async fn documents(
         .await
 }
 
-/// The JSON Schema that documents have in common.
+/// Infers a JSON Schema that all `documents` match.
 ///
 /// # Errors
 /// As [`documents`].

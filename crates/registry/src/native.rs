@@ -1,7 +1,8 @@
-//! The native service `danube.stream.v1.Schemas`: a version with everything that it refers to.
+//! The native service `danube.stream.v1.Schemas`, which returns a schema version with its
+//! references.
 //!
-//! Law: what a definition refers to is given in the versions that it was registered with, so that a
-//! client reads a payload as the broker checked it.
+//! References are returned in the versions pinned at registration, so a client decodes a payload
+//! with the same definitions that the broker validated it with.
 
 use crate::get::existing;
 use danube_core::{Fault, SchemaId};

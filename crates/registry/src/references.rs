@@ -1,7 +1,8 @@
-//! What a definition refers to: other subjects of the registry, and nothing else.
+//! Resolves the references of a schema definition, which can only name other subjects of this
+//! registry.
 //!
-//! Law: which version a reference stood for when the definition was registered is written down with
-//! it, and is what it stands for ever after.
+//! Invariant: a reference is pinned to a version at registration and always resolves to that
+//! version.
 
 use danube_catalog::{Catalog, SchemaVersion};
 use danube_core::SubjectName;
@@ -9,10 +10,10 @@ use danube_schema::References;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-/// The latest versions of other subjects; remembers which were asked for.
+/// Resolves schema references to the latest version of each subject, and records the versions used.
 pub struct Latest<'a> {
     catalog: &'a Catalog,
-    /// The subject of the definition, which cannot refer to itself through the registry.
+    /// The subject being registered, which cannot refer to itself through the registry.
     own: &'a str,
     used: RefCell<BTreeMap<SubjectName, u32>>,
 }
@@ -22,7 +23,7 @@ impl<'a> Latest<'a> {
         Latest { catalog, own, used: RefCell::default() }
     }
 
-    /// What was asked for and found.
+    /// Returns the version that each referenced subject resolved to.
     pub(crate) fn into_used(self) -> BTreeMap<SubjectName, u32> {
         self.used.into_inner()
     }
@@ -40,7 +41,7 @@ impl References for Latest<'_> {
     }
 }
 
-/// The versions that a registered definition was registered with.
+/// Resolves the references of a registered schema to the versions pinned at its registration.
 pub struct Pinned<'a> {
     pub(crate) catalog: &'a Catalog,
     pub(crate) version: &'a SchemaVersion,

@@ -1,8 +1,7 @@
-//! `RegisterSchema`: a new version, or the one that means the same.
+//! `RegisterSchema`: adds a version, or returns an existing equivalent one.
 //!
-//! The check is made here and holds for the revision of the subject that it saw; the catalog takes
-//! the version only at that revision. Whoever comes second looks again, so registrations from many
-//! sides make one history.
+//! Registration uses optimistic concurrency: the catalog accepts the version only if the subject is
+//! still at the revision that was checked. On a conflict, the check is repeated.
 
 use crate::Schemas;
 use crate::compiled::Compiled;
@@ -19,12 +18,13 @@ use danube_wire::proto::danube_schema as proto;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How often a registration looks again because others were first.
+/// Maximum attempts of a registration that conflicts with concurrent changes to its subject.
 const ATTEMPTS_MAX: usize = 100;
-/// Breaks that a refusal lists; a status travels in a header, which has little room. The dry check
-/// lists all.
+/// Maximum number of compatibility violations listed in a registration error, which must fit in a
+/// gRPC header. The dry-run check lists more.
 const BREAKS_TOLD_MAX: usize = 8;
-/// Bytes of such a refusal as it travels; some clients take no more than 8 KiB of headers.
+/// Maximum encoded size of a registration error in bytes; some clients accept only 8 KiB of
+/// headers.
 const REFUSAL_LEN_MAX: usize = 5_000;
 
 pub async fn call(
@@ -77,7 +77,7 @@ pub async fn call(
             Ok(other) => {
                 return Err(Fault::internal(format!("asked for a version, got {other:?}")));
             }
-            // Somebody else was first, if anything has changed at all.
+            // Retry only if a concurrent schema change explains the failure.
             Err(fault)
                 if fault.kind == FaultKind::Retry
                     && schemas.catalog.view().schema_changes() != changes => {}
@@ -98,10 +98,10 @@ fn response(
     proto::RegisterSchemaResponse { schema_id, version, is_new_version, fingerprint }
 }
 
-/// What a plan must know of a schema that a manifest declares.
+/// Checks a schema that a manifest declares, and returns what the planner needs to register it.
 ///
 /// # Errors
-/// Why it cannot be registered.
+/// The reason why the schema cannot be registered.
 pub(crate) fn facts(
     compiled: &Compiled,
     catalog: &Catalog,
@@ -128,7 +128,7 @@ pub(crate) fn facts(
     }
 }
 
-/// Says why, as far as there is room.
+/// Builds the error for an incompatible schema, listing as many violations as fit in a header.
 fn refused(subject: &SubjectName, answer: &Answer) -> Fault {
     let Verdict { breaks, .. } = &answer.verdict;
     let mut text = format!(
@@ -157,7 +157,7 @@ fn refused(subject: &SubjectName, answer: &Answer) -> Fault {
     Fault::precondition(text)
 }
 
-/// At most what a text takes in a header, where all but plain characters take three bytes each.
+/// Returns an upper bound on the percent-encoded length of `text` in a gRPC header.
 fn header_len(text: &str) -> usize {
     let len = |byte: u8| {
         if byte.is_ascii_alphanumeric() || b"-_.,:;/()[]".contains(&byte) { 1 } else { 3 }
@@ -166,10 +166,10 @@ fn header_len(text: &str) -> usize {
 }
 
 impl Schemas {
-    /// Plans a manifest, whose schemas only this module can judge.
+    /// Computes the plan for applying a manifest, including compatibility checks of its schemas.
     ///
     /// # Errors
-    /// `Exhausted` when too much waits.
+    /// `Exhausted` if the queue of schema work is full.
     pub async fn plan(
         &self,
         catalog: Arc<Catalog>,

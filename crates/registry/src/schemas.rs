@@ -15,12 +15,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
 
-/// Checks that run at a time: they are pure work, and the cores are for messages.
+/// Maximum number of concurrent schema checks. They are CPU-bound and must leave cores for message
+/// traffic.
 const CHECKS_MAX: usize = 2;
-/// Checks that may wait for their turn.
+/// Maximum number of schema checks that are queued or running.
 const CHECKS_WAITING_MAX: usize = 256;
 
-/// What a broker keeps for the registry besides the catalog: parsed schemas, and gates by subject.
+/// A broker's in-memory schema registry state: parsed schemas and validators by subject.
 pub struct Schemas {
     pub(crate) catalog: CatalogClient,
     pub(crate) access: Arc<AccessControl>,
@@ -44,10 +45,10 @@ impl Schemas {
         }
     }
 
-    /// Does pure work on a thread that may take its time.
+    /// Runs CPU-bound schema work on a blocking thread, with limited concurrency.
     ///
     /// # Errors
-    /// That of the work; `Exhausted` when too much waits.
+    /// The error of `work`, or `Exhausted` if the queue is full.
     pub(crate) async fn work<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Compiled) -> Result<T, Fault> + Send + 'static,
@@ -63,7 +64,8 @@ impl Schemas {
         })
     }
 
-    /// What the gates of all topics of a subject share.
+    /// Returns the validator shared by all topics of the subject `name`, rebuilding it if the
+    /// subject has changed.
     fn subject_gate(&self, catalog: &Catalog, name: &str) -> Option<Arc<SubjectGate>> {
         let subject = catalog.subject(name)?;
         let name = SubjectName::parse(name).ok()?;

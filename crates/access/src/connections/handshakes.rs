@@ -1,9 +1,7 @@
-//! Connections to an address that speaks TLS, until it is known what each of them speaks.
+//! Runs the TLS handshakes of a listener concurrently, up to a limit.
 //!
-//! The first byte tells TLS from plain text. A plain connection is let in as well, so that its caller can
-//! be told what to do.
-//!
-//! Law: nobody waits for another's handshake, and there is an end to how many are under way.
+//! The first byte distinguishes TLS from plaintext. Plaintext connections are accepted too, so that
+//! the client can receive an error that tells it to use TLS.
 
 use super::{Arrived, GREETING_TIMEOUT, Seated, Seats};
 use crate::peer::Peer;
@@ -18,32 +16,32 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_util::either::Either;
 
-/// Most handshakes that are under way at one address. Each costs some kilobytes, and lasts
-/// milliseconds with who means it.
+/// Maximum number of concurrent TLS handshakes per listener. Each takes a few kilobytes and
+/// normally lasts milliseconds.
 const HANDSHAKES_MAX: usize = 4_096;
-/// The part of the seats that may be under way.
+/// Concurrent TLS handshakes are limited to a listener's connection slots divided by this number.
 const PART: usize = 4;
-/// Bytes that are read at once. TLS itself takes 4 KiB at a time, which would be a call of the system each.
+/// Size of the socket read buffer in bytes. Unbuffered, TLS would make one system call per 4 KiB.
 const READ_LEN: usize = 64 << 10;
-/// What TLS begins with: a record of a handshake.
+/// First byte of a TLS connection: the content type of a handshake record.
 const TLS: u8 = 22;
 
-/// Why one did; the number is its place in [`FAILURES`].
+/// The reason for a failed handshake. The discriminant is an index into [`FAILURES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// There were too many, of all or of this network.
+    /// Too many handshakes were pending on the listener or from the client's network.
     TooMany,
-    /// It took too long.
+    /// The handshake timed out.
     Timeout,
-    /// The client went away.
+    /// The client closed the connection.
     Closed,
-    /// The client does not accept our certificate.
+    /// The client sent a TLS alert, usually because it rejects the broker's certificate.
     Refused,
-    /// What came is no TLS that we speak.
+    /// The client sent invalid or unsupported TLS.
     Protocol,
 }
 
-/// How many did, by reason.
+/// Counts of failed handshakes by reason.
 #[derive(Debug, Default)]
 pub(super) struct Failures([AtomicU64; FAILURES.len()]);
 
@@ -57,7 +55,7 @@ impl Failures {
     }
 }
 
-/// Those under way at one address.
+/// The pending TLS handshakes of one listener.
 pub(super) struct Handshakes {
     acceptor: TlsAcceptor,
     seats: Arc<Seats>,
@@ -75,7 +73,7 @@ impl Handshakes {
         }
     }
 
-    /// Begins one, unless there are too many; then the connection is closed.
+    /// Starts a handshake, or closes the connection if too many are pending.
     pub(super) fn begin(&mut self, arrived: Arrived) {
         if self.under_way.len() >= self.max {
             return self.seats.failures.count(Failure::TooMany);
@@ -91,10 +89,10 @@ impl Handshakes {
         });
     }
 
-    /// The next that succeeds; `None` if none is under way.
+    /// Waits for the next successful handshake. Returns `None` if none is pending.
     pub(super) async fn next(&mut self) -> Option<Seated> {
         loop {
-            // One that panicked has said so.
+            // A panicked task was already reported by the panic hook.
             match self.under_way.join_next().await? {
                 Ok(Ok(seated)) => return Some(seated),
                 Ok(Err(failure)) => self.seats.failures.count(failure),

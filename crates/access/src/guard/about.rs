@@ -1,6 +1,5 @@
-//! What a request is about, as far as rights are concerned: one line for each kind of request.
-//!
-//! Law: a call whose request says nothing here is not compiled.
+//! Maps each request type to the resource that it is authorized against. An RPC whose request type
+//! has no mapping does not compile.
 
 use crate::rights;
 use danube_catalog::access::Access;
@@ -19,7 +18,7 @@ use danube_wire::proto::{
 };
 use std::fmt;
 
-/// Calls that take messages away for good.
+/// RPCs that permanently remove messages and are therefore denied on audit topics.
 const REMOVING: [&str; 5] = [
     "/danube.ConsumerService/CancelTaskTree",
     "/danube.task.v1.Tasks/CancelTasks",
@@ -28,7 +27,7 @@ const REMOVING: [&str; 5] = [
     "/danube.control.v1.Control/PurgeTopic",
 ];
 
-/// On what somebody needs a right.
+/// The resource on which a caller needs a permission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum About {
     /// The cluster as a whole.
@@ -36,7 +35,8 @@ pub enum About {
     Namespace(NamespaceName),
     Topic(TopicName),
     Subject(SubjectName),
-    /// Who may do what, in the words that the audit log is to have. That concerns the whole cluster.
+    /// A role, binding or token, described as text for the audit log. Requires a cluster-wide
+    /// permission.
     Rights(String),
     /// An object that the request gives by a number. A refusal repeats the number and not the name,
     /// which may be another tenant's.
@@ -45,12 +45,14 @@ pub enum About {
         id: u64,
         found: Box<About>,
     },
-    /// It names nothing that is there, or many things: what the answer says of them is up to the call.
+    /// No single existing resource. The permission on any resource suffices, and the handler must
+    /// filter its response.
     Unknown,
 }
 
 impl About {
-    /// The same for the catalog; `None` if the right may be for anything.
+    /// Converts the resource to the catalog's authorization target; `None` if the permission on any
+    /// resource suffices.
     pub(super) fn target(&self) -> Option<Target<'_>> {
         match self {
             About::Cluster | About::Rights(_) => Some(Target::Cluster),
@@ -80,7 +82,7 @@ impl About {
 }
 
 impl About {
-    /// Keeps everybody from writing to the audit log.
+    /// Rejects a write to an audit topic.
     ///
     /// # Errors
     /// `Denied`.
@@ -94,7 +96,7 @@ impl About {
         }
     }
 
-    /// Keeps everybody from removing something from it.
+    /// Rejects an RPC that would remove messages from an audit topic.
     ///
     /// # Errors
     /// `Denied`.
@@ -117,23 +119,25 @@ impl fmt::Display for About {
     }
 }
 
-/// A request that says what it is about.
+/// A request that identifies the resources that it must be authorized against.
 pub trait Names {
-    /// What its caller needs the call's permission on.
+    /// Returns the resource on which the caller needs the RPC's permission.
     ///
     /// # Errors
-    /// `Invalid` for a name that is none.
+    /// `Invalid` if the request contains a malformed name.
     fn about(&self, view: &Catalog) -> Result<About, Fault>;
 
-    /// What its caller needs on another topic that it names.
+    /// Returns a second topic that the request names, with the permission that the caller needs on
+    /// it.
     ///
     /// # Errors
-    /// As [`about`](Names::about).
+    /// `Invalid` if the topic name is malformed.
     fn besides(&self) -> Result<Option<(Permission, TopicName)>, Fault> {
         Ok(None)
     }
 
-    /// The topic whose owner answers it, where that is not the one that it is about.
+    /// Returns the topic whose owner must handle the request, if it differs from the topic that is
+    /// authorized.
     fn answered_at(&self, _: &Catalog) -> Option<TopicName> {
         None
     }
@@ -159,10 +163,10 @@ fn tokens(subject: &str) -> Result<About, Fault> {
     Ok(About::Rights(format!("tokens of `{}`", PrincipalName::parse(subject)?)))
 }
 
-/// The topic of the producer or consumer with the number `id`.
+/// Resolves the topic of the producer or consumer `id` as the resource to authorize.
 fn topic_with(view: &Catalog, id: u64, topic: Option<TopicId>) -> Result<About, Fault> {
     let known = topic.and_then(|topic| view.topic_by_id(topic));
-    // A client whose topic was deleted has to be let in to learn of that.
+    // A client whose topic was deleted must be admitted so that it learns of the deletion.
     let found = known.map_or(About::Unknown, |(name, _)| About::Topic(name.clone()));
     Ok(About::Numbered { kind: "the topic of client", id, found: Box::new(found) })
 }
@@ -186,7 +190,7 @@ fn on(
     name.map(|name| Ok((permission, TopicName::parse(name)?))).transpose()
 }
 
-/// The dead letters that a replay reads.
+/// Returns the dead-letter topic that a replay request reads from.
 fn letters(it: &control::ReplayDeadLettersRequest, view: &Catalog) -> Option<TopicName> {
     letters_named(view, &it.name, it.subscription.as_deref(), it.dead_letter_topic.as_deref())
 }
@@ -208,8 +212,8 @@ fn letters_named(
     }
 }
 
-/// For each kind of request what it is about; after `and`, what it needs on another topic; after `at`, whose owner
-/// answers it.
+/// Implements [`Names`] for request types. Each entry gives the resource to authorize; after `and`,
+/// the permission needed on a second topic; after `at`, the topic whose owner handles the request.
 macro_rules! names {
     ($($request:ty: |$self:ident, $view:pat_param| $about:expr $(, and $besides:expr $(=> at $at:path)?)?;)+) => {$(
         impl Names for $request {
@@ -232,7 +236,7 @@ macro_rules! names {
     )+};
 }
 
-/// Requests that are about the cluster.
+/// Implements [`Names`] for request types that need a cluster-wide permission.
 macro_rules! cluster {
     ($($request:ty),+ $(,)?) => {$(
         impl Names for $request {
@@ -269,7 +273,7 @@ names! {
     task::ResumeTaskRequest: |it, _| of_task(&it.task);
     task::ProbeTaskRequest: |it, _| topic(&it.topic);
     task::ListSchedulesRequest: |it, _| topic(&it.topic);
-    // It publishes in the name of whoever sets it.
+    // A schedule publishes on behalf of the caller that sets it.
     task::SetScheduleRequest: |it, _| topic(&it.topic), and on(
         Produce,
         it.schedule.as_ref().map(|_| it.topic.as_str()),
@@ -297,7 +301,8 @@ names! {
     admin::TopicRequest: |it, _| topic(&it.name);
     admin::DescribeTopicRequest: |it, _| topic(&it.name);
     admin::SubscriptionRequest: |it, _| topic(&it.topic);
-    // What fails is published there in the name of whoever says so.
+    // Failed messages are published to the dead-letter topic on behalf of the caller that sets the
+    // policy.
     admin::SetSubscriptionFailurePolicyRequest: |it, _| topic(&it.topic), and on(
         Produce,
         it.failure_policy.as_ref().and_then(|policy| policy.dead_letter_topic.as_deref()),
@@ -386,7 +391,8 @@ cluster! {
     control::ForceMoveRequest, control::FinalizeUpgradeRequest,
 }
 
-/// The topics of a namespace, or of all: the answer has those that its caller may look up.
+/// Validates the optional namespace of a list request. The handler limits the response to topics
+/// that the caller may look up.
 fn many(name: &str) -> Result<About, Fault> {
     if !name.is_empty() {
         NamespaceName::parse(name)?;

@@ -1,7 +1,7 @@
-//! Who asks, as histories have it and as answers are cut to it.
+//! The identity of a caller, used to attribute changes and to filter responses.
 //!
-//! A name that a caller gives is written down with the address it came from, because a name alone proves
-//! nothing. One that a token names is certain.
+//! A self-reported name proves nothing, so it is recorded with the caller's IP address. A name from
+//! a token is authenticated.
 
 use super::AccessControl;
 use super::Pass;
@@ -16,30 +16,30 @@ use danube_wire::peer::CLIENT_CONNECTION;
 use std::sync::Arc;
 use tonic::Request;
 
-/// The header in which our own tools say who uses them.
+/// Header in which Danube's own tools report their user's name.
 const ACTOR_HEADER: &str = "x-danube-actor";
-/// The header by which a client of our own wire says so.
+/// Header by which a client declares that it uses the native protocol.
 const NATIVE_HEADER: &str = "x-danube-native";
-/// Characters of such a name that are kept.
+/// Maximum length of a self-reported user name in characters; longer names are truncated.
 const ACTOR_LEN_MAX: usize = 64;
 
-/// Who asks, as far as the broker knows.
+/// The identity and connection of the client that made a call.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
     who: Option<TokenOf>,
     name: Option<String>,
-    /// Brokers whose topics this one tells of, because they do not.
+    /// Brokers that did not respond, whose topics this broker reports on in their place.
     pub answers_for: Option<AnswersFor>,
-    /// Whether they go to the broker that serves a topic, when they are told where it is.
+    /// Whether the client uses the native protocol and so follows redirects to a topic's owner.
     pub is_native: bool,
-    /// Nobody, where no connection was needed.
+    /// The connection that the call arrived on; `None` for an in-process call.
     pub peer: Option<Peer>,
-    /// Their own, also behind another broker.
+    /// The id of the client's own connection, even if another broker forwarded the call.
     pub connection: Option<Connection>,
 }
 
 impl Caller {
-    /// Who sent `request`, which was let in with the token of `who`.
+    /// Extracts the caller of `request`; `who` is its verified token.
     pub fn of<T>(request: &Request<T>, who: Option<TokenOf>) -> Caller {
         let said = request.metadata().get(ACTOR_HEADER).and_then(|value| value.to_str().ok());
         let name = match &who {
@@ -55,7 +55,8 @@ impl Caller {
         Caller { who, name, is_native, answers_for, peer, connection }
     }
 
-    /// The sentence for a history: who they are, or else who they say made the thing.
+    /// Formats the caller for a history entry as "name from address". Uses `claimed_name` if the
+    /// caller has no name.
     pub fn by(&self, says: &str) -> String {
         let name = self.name.clone().or_else(|| cleaned(says));
         match (name, self.peer.as_ref().map(|peer| peer.address().ip())) {
@@ -66,12 +67,12 @@ impl Caller {
         }
     }
 
-    /// What their token says; `None` where nobody is asked for one.
+    /// Returns the caller's verified token; `None` if authentication is off.
     pub fn token(&self) -> Option<&TokenOf> {
         self.who.as_ref()
     }
 
-    /// Whether an answer may tell them that `topic` is there.
+    /// Returns whether a response may reveal to the caller that `topic` exists.
     pub fn sees(&self, control: &AccessControl, view: &Catalog, topic: &TopicName) -> bool {
         let about = || About::Topic(topic.clone());
         self.who.as_ref().is_none_or(|who| control.may(view, who, Permission::Lookup, &about()))
@@ -90,10 +91,11 @@ impl Caller {
         self.who.as_ref().is_none_or(sees)
     }
 
-    /// Lets them do what the call needs besides, where that shows only once it has begun.
+    /// Checks an additional permission on `topic` that a handler finds it needs after the call was
+    /// admitted.
     ///
     /// # Errors
-    /// `Denied`, with who could change that.
+    /// `Denied`, with instructions for granting the permission.
     pub fn check(
         &self,
         control: &AccessControl,
@@ -104,7 +106,7 @@ impl Caller {
         control.authorize(&control.catalog.view(), who, permission, &About::Topic(topic.clone()))
     }
 
-    /// What a stream that they open is allowed, for as long as it is open.
+    /// Converts the caller into the authorization state of a long-lived stream.
     pub fn pass(self) -> Pass {
         Pass::new(self.who, self.peer)
     }
@@ -116,7 +118,8 @@ fn cleaned(name: &str) -> Option<String> {
     (!name.is_empty()).then_some(name)
 }
 
-/// Brokers that do not answer for their topics, so that whoever was asked does. Only his own call has this.
+/// Request extension that lists unresponsive brokers, whose topics the receiving broker reports on
+/// in their place. It is never forwarded.
 #[derive(Debug, Clone)]
 pub struct AnswersFor(pub Arc<[NodeId]>);
 

@@ -1,11 +1,11 @@
-//! Who is let in, and to what.
+//! Authentication and authorization of every call, before its handler runs.
 //!
-//! Every call passes here before anybody looks at what it wants. Its token says who calls, its row in the
-//! [table of calls](danube_catalog::access) what that takes, its request on [what](about). What this leaves
-//! to others: which bindings there are (the catalog), and where tokens come from (the binary).
+//! The token identifies the caller, the [access table](danube_catalog::access) gives the required
+//! permission, and the request names the [resource](about). Without a token key, all checks are
+//! skipped.
 //!
-//! Law: what no binding allows is denied before anything is looked up, so what is not there looks like what
-//! is not allowed. Without a key for tokens everybody may do anything, and nothing here costs anything.
+//! Invariant: a call that no role binding allows is denied before any lookup, so the denial does
+//! not reveal whether the resource exists.
 
 mod about;
 mod caller;
@@ -37,9 +37,9 @@ use std::sync::Arc;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 
-/// The one call that publishes; sessions do so, too.
+/// Access rule of the unary publish RPC, which counts against the publish quota.
 const SEND: Access = access::of_method("ProducerService", "send_message");
-/// The call with which a session begins.
+/// Access rule of the RPC that opens a native session.
 const SESSION: Access = access::of_method("Stream", "session");
 
 /// Authenticates and authorizes calls, enforces quotas, and records denials in the audit log.
@@ -53,17 +53,17 @@ pub struct AccessControl {
     brokers: Option<Arc<BrokerAuth>>,
 }
 
-/// A call that was let in.
+/// A call that passed authentication and authorization.
 #[derive(Default)]
 pub struct Admitted {
-    /// Whom its token names, if this broker asks for one.
+    /// The caller's verified token; `None` if authentication is off.
     pub who: Option<TokenOf>,
-    /// What the audit log is to have of it.
+    /// The audit entry to write when the call completes; only for administrative calls.
     entry: Option<AuditEntry>,
 }
 
-/// What there is to know of a call before it is let in. It is the same type for all of them, so that what
-/// decides is compiled once.
+/// The inputs for authorizing a call. The type is not generic, so the authorization code is
+/// compiled once for all RPCs.
 pub struct Question<'a> {
     headers: &'a HeaderMap,
     peer: Option<&'a Peer>,
@@ -72,7 +72,8 @@ pub struct Question<'a> {
 }
 
 impl Question<'_> {
-    /// `None` where nobody is asked for a token.
+    /// Extracts the authorization inputs from a gRPC request. Returns `None` if authentication is
+    /// off.
     pub fn of<'a, R: Names>(
         control: &AccessControl,
         request: &'a tonic::Request<R>,
@@ -86,7 +87,8 @@ impl Question<'_> {
         })
     }
 
-    /// The same of a page that is about the cluster.
+    /// Extracts the authorization inputs from an HTTP request that needs a cluster-wide permission.
+    /// Returns `None` if authentication is off.
     pub fn of_page<'a>(control: &AccessControl, request: &'a Parts) -> Option<Question<'a>> {
         control.security.tokens.as_ref()?;
         Some(Question {
@@ -98,11 +100,11 @@ impl Question<'_> {
     }
 }
 
-/// Lets a call in.
+/// Authenticates and authorizes a call, and records a denial in the audit log.
 ///
 /// # Errors
-/// `Unauthenticated` without a good token, `Denied` without the right, `Invalid` for who has that and names
-/// what cannot be.
+/// `Unauthenticated` without a valid token, `Denied` without the permission, `Exhausted` over a
+/// quota, and `Invalid` if an authorized caller gives a malformed name.
 pub async fn admit(
     control: &AccessControl,
     access: &'static Access,
@@ -142,7 +144,8 @@ pub async fn admit(
     }
 }
 
-/// Lets in who opens a session, in which he will ask for more.
+/// Authenticates and authorizes the opening of a native session. Operations within it are
+/// authorized separately.
 ///
 /// # Errors
 /// As [`admit`].
@@ -162,11 +165,11 @@ pub fn admit_session(control: &AccessControl, request: &Parts) -> Result<Pass, F
     }
 }
 
-/// Answers a call that was let in. What changes something that administrators answer for is in the audit log
-/// before it is answered, and not done while that cannot be written.
+/// Runs an admitted call. An administrative call is written to the audit log before the response is
+/// sent, and does not run while that log is unwritable.
 ///
 /// # Errors
-/// Those of the call, and why the log cannot be written.
+/// The error of the call or of the audit write.
 pub async fn noted<T>(
     control: &AccessControl,
     admitted: Admitted,
@@ -179,7 +182,8 @@ pub async fn noted<T>(
     result
 }
 
-/// What is to be done while the log fails is written down beforehand, or not done.
+/// If the last audit write failed, writes a "begun" entry first, so that the call runs only if the
+/// audit log works again.
 async fn begun(control: &AccessControl, entry: &AuditEntry) -> Result<(), Fault> {
     if !control.audit.is_failing() {
         return Ok(());
@@ -200,7 +204,7 @@ async fn done(
     })
 }
 
-/// Writes down who was denied something.
+/// Records an authentication or authorization failure in the audit log, and returns `fault`.
 async fn denied(control: &AccessControl, entry: AuditEntry, fault: Fault) -> Fault {
     if matches!(fault.kind, FaultKind::Unauthenticated | FaultKind::Denied) {
         control.audit.denied(ended(entry, Some(&fault))).await;
@@ -241,12 +245,12 @@ fn ended(entry: AuditEntry, fault: Option<&Fault>) -> AuditEntry {
     }
 }
 
-/// The topic whose broker answers a request, if it names one.
+/// Returns the topic whose owner must handle `request`, if it names a topic.
 pub fn topic_of(request: &impl Names, view: &Catalog) -> Option<TopicName> {
     topic_named(request, view).map(|name| request.answered_at(view).unwrap_or(name))
 }
 
-/// The topic that a request names.
+/// Returns the topic that `request` is authorized against, if any.
 pub fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
     match request.about(view).ok()?.resolved() {
         About::Topic(name) => Some(name.clone()),
@@ -254,12 +258,13 @@ pub fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
     }
 }
 
-/// Whether it is known who makes a call, where anybody is asked.
+/// Returns whether the call has a valid token or authentication is off.
 pub fn is_known(control: &AccessControl, metadata: &MetadataMap, extensions: &Extensions) -> bool {
     control.identify(metadata.as_ref(), extensions.get()).is_ok()
 }
 
-/// Whether a call is worth handing on. The owner decides for itself.
+/// Returns whether the caller has `permission` on `topic`. This is a check before forwarding; the
+/// topic's owner authorizes the call again.
 pub fn may_ask(
     control: &AccessControl,
     view: &Catalog,
@@ -271,7 +276,7 @@ pub fn may_ask(
     control.identify(metadata.as_ref(), extensions.get()).is_ok_and(|who| who.is_none_or(may))
 }
 
-/// Writes down who has made a call that is for brokers.
+/// Records a rejected peer RPC in the audit log without waiting for the write.
 pub fn turned_away(control: &AccessControl, call: &str, peer: Option<&Peer>, fault: &Fault) {
     let from = peer.map(|peer| peer.address().ip().to_string());
     control
@@ -279,7 +284,8 @@ pub fn turned_away(control: &AccessControl, call: &str, peer: Option<&Peer>, fau
         .denied_meanwhile(ended(entry(control, call, None, from, &About::Cluster), Some(fault)));
 }
 
-/// Where the client of a call is. Only a broker is believed that it is elsewhere.
+/// Returns the client's IP address. The forwarded-address header is trusted only from an
+/// authenticated broker.
 fn origin(headers: &HeaderMap, peer: Option<&Peer>) -> Option<String> {
     let peer = peer?;
     let told = headers.get(CLIENT_ADDRESS).filter(|_| peer.is_broker());
@@ -307,10 +313,11 @@ impl AccessControl {
         &self.quotas
     }
 
-    /// Whom the token of a call names; `None` where nobody is asked for one.
+    /// Verifies the call's token and counts the connection against its principal's quota. Returns
+    /// `None` if authentication is off.
     ///
     /// # Errors
-    /// `Unauthenticated`, with what is wrong.
+    /// `Unauthenticated` with the reason, or `Exhausted` over the connection quota.
     fn identify(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<Option<TokenOf>, Fault> {
         let Some(key) = &self.security.tokens else { return Ok(None) };
         if headers.contains_key(HANDED_ON) {
@@ -325,10 +332,10 @@ impl AccessControl {
         Ok(Some(who))
     }
 
-    /// Whether a token that was good is so now.
+    /// Checks that a verified token has neither expired nor been revoked.
     ///
     /// # Errors
-    /// `Unauthenticated`, with what has happened.
+    /// `Unauthenticated`, with the reason.
     fn still_known(&self, view: &Catalog, who: &TokenOf) -> Result<(), Fault> {
         if Clock::wall() >= who.expires_at {
             return Err(refused("the token has expired"));
@@ -343,7 +350,7 @@ impl AccessControl {
         self.security.super_admins.contains(&who.subject)
     }
 
-    /// Whether `who` may do what needs `permission`.
+    /// Returns whether the token `who` has `permission` on the resource.
     pub(crate) fn may(
         &self,
         view: &Catalog,
@@ -358,10 +365,10 @@ impl AccessControl {
             }
     }
 
-    /// Lets `who` do what needs `permission`.
+    /// Checks that the token `who` has `permission` on the resource.
     ///
     /// # Errors
-    /// `Denied`, with who could change that, and how.
+    /// `Denied`, with instructions for granting the permission.
     fn authorize(
         &self,
         view: &Catalog,
@@ -393,7 +400,7 @@ fn refused(why: &str) -> Fault {
     )
 }
 
-/// The one token of a call.
+/// Returns the bearer token of a call, which must have exactly one `authorization` header.
 fn bearer(headers: &HeaderMap) -> Result<&str, Fault> {
     let mut given = headers.get_all(AUTHORIZATION).iter();
     let (Some(value), None) = (given.next(), given.next()) else {

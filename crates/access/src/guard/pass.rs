@@ -1,10 +1,8 @@
-//! What a stream was allowed, for as long as it is open.
+//! Authorization of long-lived streams.
 //!
-//! A stream is let in once and stays open for days. So it remembers what it was allowed, and ends as soon as
-//! one of the answers would be another: its token has expired or was revoked, a binding came or went. Its
-//! client opens another one and hears the true reason, or goes on with a new token.
-//!
-//! Law: no stream does for a second what its client may not do any more.
+//! A stream can stay open for days, so it remembers its authorization decisions. It ends as soon as
+//! its token expires or is revoked, or a role binding changes one of those decisions. The client
+//! then reconnects and is authorized again.
 
 use super::AccessControl;
 use super::{About, SESSION};
@@ -17,25 +15,25 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Longest time between two looks at the clock: it may have been set.
+/// Maximum interval between checks of token expiry, because the wall clock may be adjusted.
 const LOOK_MS: u64 = 60_000;
 
-/// See the module documentation.
+/// The token of an open stream and the authorization decisions made for it.
 #[derive(Debug, Default)]
 pub struct Pass {
     who: Option<TokenOf>,
     peer: Option<Peer>,
-    /// What the stream asked for, and whether it got it.
+    /// Whether each permission checked so far was granted on its topic.
     answers: Mutex<BTreeMap<(Permission, TopicName), bool>>,
 }
 
 impl Pass {
-    /// That of a stream which was let in with the token of `who`.
+    /// Creates the authorization state of a stream that was admitted with the token `who`.
     pub(crate) fn new(who: Option<TokenOf>, peer: Option<Peer>) -> Pass {
         Pass { who, peer, answers: Mutex::default() }
     }
 
-    /// Has the audit log know of `fault`. A stream that is read by others meanwhile does not wait for it.
+    /// Queues a denial for the audit log without blocking the stream, and returns `fault`.
     pub(super) fn refused(&self, control: &AccessControl, on: &About, fault: Fault) -> Fault {
         let from = self.peer.as_ref().map(|peer| peer.address().ip().to_string());
         let entry = super::entry(control, SESSION.call, self.who.as_ref(), from, on);
@@ -48,15 +46,15 @@ impl Pass {
         self.who.as_ref()
     }
 
-    /// Whether anybody is asked for anything.
+    /// Returns whether the stream is subject to authorization, which is so if authentication is on.
     pub fn is_checked(&self) -> bool {
         self.who.is_some()
     }
 
-    /// Lets the stream do something with `topic`.
+    /// Checks that the stream has `permission` on `topic`, and remembers the grant.
     ///
     /// # Errors
-    /// `Denied`, with who could change that.
+    /// `Denied`, with instructions for granting the permission.
     pub fn allow(
         &self,
         control: &AccessControl,
@@ -65,7 +63,8 @@ impl Pass {
     ) -> Result<(), Fault> {
         let Some(who) = &self.who else { return Ok(()) };
         let on = About::Topic(topic.clone());
-        // Held while the catalog is read, so that a change after it finds the answer here.
+        // Hold the lock while reading the catalog, so that the recheck after a later change sees
+        // this decision.
         let mut answers = self.answers.lock();
         let allowed = control.authorize(&control.catalog.view(), who, permission, &on);
         allowed.map_err(|fault| self.refused(control, &on, fault))?;
@@ -73,7 +72,8 @@ impl Pass {
         Ok(())
     }
 
-    /// Whether the stream may do something with `topic`, which it did not name itself.
+    /// Returns whether the stream has `permission` on a topic that the client did not name itself.
+    /// A denial is not audited.
     pub fn may(&self, control: &AccessControl, permission: Permission, topic: &TopicName) -> bool {
         let Some(who) = &self.who else { return true };
         let mut answers = self.answers.lock();
@@ -83,7 +83,7 @@ impl Pass {
         may
     }
 
-    /// Lets the stream publish `count` messages.
+    /// Charges `count` messages to the publish quota of the stream's principal.
     ///
     /// # Errors
     /// As [`Quotas::publish`](crate::quota::Quotas::publish).
@@ -92,7 +92,8 @@ impl Pass {
         control.quotas.publish(&who.principal, control.clock.now(), count)
     }
 
-    /// Waits until one of the answers would be another, and says why the stream ends.
+    /// Waits until the stream's token becomes invalid or its permissions change, and returns the
+    /// error to end the stream with.
     pub async fn ended(&self, control: &AccessControl) -> Fault {
         let Some(who) = &self.who else { return std::future::pending().await };
         let mut changes = control.catalog.meta().watch_security();
