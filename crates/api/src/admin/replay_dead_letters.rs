@@ -1,18 +1,16 @@
-//! Publish dead letters again: one batch of a replay.
+//! Republishes dead letters, one batch per RPC.
 //!
-//! The caller drives a replay call by call; what was done is remembered here. Each letter that was
-//! published again is noted in the journal of the dead-letter topic, as progress of a subscription
-//! with a number that the catalog never gives. So a replay that is cut short goes on where it was,
-//! and what a filter passed over stays for another one.
+//! Each replayed dead letter is recorded in the dead-letter topic's journal as progress of a
+//! reserved subscription ID, so an interrupted replay resumes where it stopped and filtered-out
+//! messages remain for a later replay. The replay's end offset is recorded too, so that messages
+//! that are dead-lettered again meanwhile are not included.
 //!
-//! The end is remembered too, until it is reached: what comes back while a replay runs is not taken
-//! for one of its letters, also when the replay is cut short and goes on later.
+//! The caller needs `ManageTopic` and `ReadPayload` on the dead-letter topic, and `Produce` on each
+//! target topic. A message's origin attribute grants no permission.
 //!
-//! Who asks for a replay has rights on the topic whose letters they are, and needs some on the topic that keeps
-//! them (`ReadPayload`) and on each that they go to (`Produce`): a letter that says where it came from gives none.
-//!
-//! Law: a letter is noted after its copy is as durable as its new topic promises, never before.
-//! Cut short at any point, at most the batch at hand is published twice.
+//! Invariant: a dead letter is recorded as replayed only after its copy has reached the target
+//! topic's configured durability. After an interruption, at most the current batch is published
+//! twice.
 
 use crate::admin::deps::AdminDeps;
 use bytes::Bytes;
@@ -34,23 +32,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Dead letters of one batch, and their bytes, apart from the first.
+/// Maximum number of dead letters in one replay batch.
 const BATCH_LEN_MAX: u32 = 100;
+/// Maximum size of a replay batch in bytes. The first dead letter may exceed it.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Dead letters that one call looks at.
+/// Maximum number of dead letters that one replay call scans.
 const SCAN_LEN_MAX: u64 = 10_000;
 /// Longest wait for the caller's publish quota, in milliseconds.
 const QUOTA_WAIT_MS_MAX: u64 = 2_000;
-/// Records and bytes of one read.
+/// Limits of one log read while scanning dead letters.
 const READ: ReadLimit = ReadLimit { records_max: 256, bytes_max: 1 << 20 };
-/// Whose progress the replayed letters are.
+/// The reserved subscription whose progress records which dead letters have been replayed.
 const REPLAY: SubscriptionId = SubscriptionId::REPLAY;
-/// Whose cursor is the end of a replay that has not come to it; 0 when there is none.
+/// The reserved subscription whose cursor holds the end offset of an unfinished replay, or 0 if
+/// there is none.
 const REPLAY_END: SubscriptionId = SubscriptionId::REPLAY_END;
 /// The name under which the broker publishes replays.
 const PRODUCER: &str = "danube-replay";
 
-/// Keeps others out of one topic's replay until it is dropped.
+/// A guard that excludes concurrent replays of one dead-letter topic until it is dropped.
 struct Claim {
     deps: Arc<AdminDeps>,
     topic: TopicId,
@@ -79,17 +79,18 @@ pub(super) async fn call(
     request: control::ReplayDeadLettersRequest,
 ) -> Result<control::ReplayDeadLettersResponse, Fault> {
     let plan = Plan::parse(deps, caller, request)?;
-    // A caller that vanishes drops this call; the batch comes to its end all the same, so that
-    // what was published is noted.
+    // Run the batch in its own task, so that published messages are still recorded as replayed if
+    // the client disconnects and this future is dropped.
     let batch = tokio::spawn(plan.run(Arc::clone(deps)));
     batch.await.map_err(|error| Fault::internal(format!("the replay broke off: {error}")))?
 }
 
-/// Dead letters that one compatible call publishes, unless it says fewer.
+/// Maximum number of dead letters that one compatible API call replays.
 const COMPATIBLE_LEN_MAX: u32 = 1_000;
 const COMPATIBLE_LEN: u32 = 100;
 
-/// As [`call`], batch by batch, for somebody who names the topic where the messages failed.
+/// Serves the compatible API's replay RPC, which names the source topic, by running [`call`] batch
+/// by batch.
 pub(super) async fn compatible(
     deps: &Arc<AdminDeps>,
     caller: Caller,
@@ -144,16 +145,16 @@ pub(super) async fn compatible(
     })
 }
 
-/// What one call is to do.
+/// The validated parameters of one replay call.
 struct Plan {
     caller: Caller,
     letters: TopicName,
     id: TopicId,
     sync: WalSyncMode,
     log: TopicLog,
-    /// Where they go instead of where they came from: a topic, or the partitions of one.
+    /// The partitions to publish to instead of each message's original topic.
     to: Option<Vec<TopicName>>,
-    /// Only those that failed in this topic, or in a partition of it.
+    /// Restricts the replay to messages that failed in this topic or one of its partitions.
     origin: Option<TopicName>,
     subscription: Option<SubscriptionName>,
     filters: BTreeMap<String, String>,
@@ -163,13 +164,13 @@ struct Plan {
     dry_run: bool,
     again: bool,
     close: bool,
-    /// One letter alone, and what its payload becomes.
+    /// Restricts the replay to a single dead letter.
     only: Option<Only>,
-    /// It is to go nowhere.
+    /// Whether to mark the dead letter as replayed without publishing it.
     discard: bool,
 }
 
-/// One letter that somebody chose.
+/// A single dead letter selected by offset, with an optional replacement payload.
 struct Only {
     offset: Offset,
     payload: Option<Bytes>,
@@ -196,7 +197,7 @@ impl Plan {
         }
         let origin = (letters != name).then(|| name.base());
         let Some(topic) = view.topic(&letters) else {
-            // Says that there is none, or else it is the name of several.
+            // Returns a not-found error for a missing topic. Otherwise the topic is partitioned.
             deps.catalog.partitions(&letters)?;
             return Err(Fault::precondition(format!(
                 "topic `{letters}` has partitions; replay them one by one"
@@ -273,8 +274,8 @@ impl Plan {
         Ok(control::ReplayDeadLettersResponse { letters, ..batch.answer })
     }
 
-    /// What was replayed before, and the end of this replay. Beginning again forgets it, once, so
-    /// that a replay which is cut short can go on like any other.
+    /// Returns the progress of earlier replays and this replay's end offset. With `again`, progress
+    /// is reset on the first call only, so an interrupted replay can still resume.
     async fn begin(&self) -> Result<(Progress, End), Fault> {
         let next = self.log.bounds().next;
         let known = |id| self.log.subscription(id, Offset(0));
@@ -297,7 +298,7 @@ impl Plan {
         Ok((done, End { at: next, resumed: false }))
     }
 
-    /// The one letter that was chosen.
+    /// Reads the dead letter at `offset` as a batch of one.
     async fn take_only(&self, deps: &Arc<AdminDeps>, offset: Offset) -> Result<Batch, Fault> {
         let one = ReadLimit { records_max: 1, bytes_max: READ.bytes_max };
         let read = scan::read(&self.log, offset, one).await?;
@@ -313,7 +314,8 @@ impl Plan {
         Ok(Batch { letters: vec![letter], ..Batch::default() })
     }
 
-    /// Reads on until the batch is full or the end is reached.
+    /// Scans the dead-letter topic until the batch is full, or the scan limit or the replay's end
+    /// is reached.
     async fn gather(
         &self,
         deps: &Arc<AdminDeps>,
@@ -361,7 +363,8 @@ impl Plan {
         Ok(batch)
     }
 
-    /// Whether this letter is wanted.
+    /// Checks whether a dead letter matches the replay's origin, subscription and attribute
+    /// filters.
     fn takes(&self, record: &Record) -> bool {
         let from = record.attribute(header::ORIGINAL_SUBSCRIPTION);
         let origin = || TopicName::parse(record.attribute(header::ORIGINAL_TOPIC)?).ok();
@@ -370,7 +373,8 @@ impl Plan {
             && self.filters.iter().all(|(key, value)| record.attribute(key) == Some(value.as_str()))
     }
 
-    /// Where a letter goes.
+    /// Returns the partition to republish a dead letter to. It must be `Reliable`, and the caller
+    /// must have `Produce` on it.
     fn target(
         &self,
         deps: &AdminDeps,
@@ -379,7 +383,7 @@ impl Plan {
     ) -> Result<TopicName, Fault> {
         let name = match &self.to {
             Some(partitions) => {
-                // As clients do: the key says which partition, and without one they take turns.
+                // Route as clients do: by key, or round-robin for messages without a key.
                 let count = partitions.len();
                 let turn = usize::try_from(offset.0 % count as u64).unwrap_or(0);
                 let index = record.routing_key().map_or(turn, |key| partition_of(key, count));
@@ -420,11 +424,12 @@ impl Plan {
         deps.access.quotas().publish(&who.principal, deps.clock.now(), count)
     }
 
-    /// Publishes the batch in its order and waits for all of it.
+    /// Publishes the batch in order, waits for every result, and stores each error on its dead
+    /// letter.
     async fn publish(&self, deps: &Arc<AdminDeps>, letters: &mut [Letter]) {
         let (view, node) = (deps.catalog.view(), deps.catalog.node());
         let mut targets = letters.iter().filter_map(|it| view.topic(&it.publish.as_ref()?.0));
-        // Calls to another broker overtake each other.
+        // Concurrent RPCs to another broker can be reordered, so send those one at a time.
         let at_once = if targets.all(|it| it.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
         let mut outcomes = Vec::with_capacity(letters.len());
         for together in letters.chunks(at_once) {
@@ -438,18 +443,19 @@ impl Plan {
         }
     }
 
-    /// Notes which letters were published, and that the end was reached.
+    /// Records which dead letters were replayed, and clears the stored end offset once it is
+    /// reached.
     async fn note(&self, deps: &Arc<AdminDeps>, batch: &Batch) -> Result<(), Fault> {
         let published = batch.letters.iter().filter(|letter| letter.told.error.is_none());
         let offsets = published.map(|letter| Offset(letter.told.offset));
         let mut steps: Vec<(SubscriptionId, Step)> =
             offsets.map(|first| (REPLAY, Step::Finished { first, end: first.next() })).collect();
-        // One letter alone ends no replay that was cut short.
+        // Replaying a single dead letter must not end an interrupted replay.
         if self.only.is_none() && batch.answer.next >= batch.answer.end {
             steps.push((REPLAY_END, Step::Moved { cursor: Offset(0) }));
         }
         self.record(steps).await?;
-        // So that it counts again what waits to be replayed.
+        // Make the topic recount its pending dead letters.
         if let Ok(Some(letters)) = deps.topics.get_by_id(self.id).await {
             letters.log_grew();
         }
@@ -476,30 +482,31 @@ impl Plan {
     }
 }
 
-/// Where a replay ends.
+/// The offset at which a replay stops.
 #[derive(Clone, Copy)]
 struct End {
     at: Offset,
-    /// It is that of a replay that was cut short.
+    /// Whether the end offset was stored by an earlier, interrupted replay.
     resumed: bool,
 }
 
-/// What one call found to do.
+/// The dead letters that one replay call selected, and the response being built.
 #[derive(Default)]
 struct Batch {
     letters: Vec<Letter>,
     answer: control::ReplayDeadLettersResponse,
 }
 
-/// A dead letter that is to be published again, and what is told of it.
+/// A dead letter selected for replay, with its entry in the response.
 struct Letter {
     told: control::ReplayedLetter,
-    /// The topic and the record to publish there; `None` when it cannot be.
+    /// The target topic and the message to publish, or `None` if the dead letter is discarded or
+    /// cannot be replayed.
     publish: Option<(TopicName, Replayed)>,
 }
 
 impl Letter {
-    /// `None` when it is not wanted.
+    /// Prepares a stored dead letter for replay. Returns `None` if it does not match the filters.
     fn read(plan: &Plan, deps: &Arc<AdminDeps>, offset: Offset, stored: Bytes) -> Option<Letter> {
         let mut told =
             control::ReplayedLetter { offset: offset.0, ..control::ReplayedLetter::default() };
@@ -542,7 +549,7 @@ impl Letter {
     }
 
     async fn publish(&self, deps: &Arc<AdminDeps>) -> Result<(), Fault> {
-        // One that cannot be published has said why.
+        // Nothing to publish: the dead letter is discarded, or its error is already recorded.
         let Some((to, replayed)) = &self.publish else { return Ok(()) };
         let topic = deps.topics.known(to)?;
         let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
@@ -552,17 +559,18 @@ impl Letter {
     }
 }
 
-/// The message that a dead letter becomes.
+/// The message that is published when a dead letter is replayed.
 struct Replayed {
     message: danube_wire::proto::danube::StreamMessage,
     count: u32,
-    /// Whether its target has not accepted this payload before: it was edited, or goes to another topic.
+    /// Whether the payload needs schema validation because it was edited or goes to a different
+    /// topic.
     is_unchecked: bool,
 }
 
 impl Replayed {
-    /// What it says of its origin stays, what it says of its failure goes, and everything that its
-    /// producer gave it is as it was.
+    /// Builds the message to republish. Keeps the producer's data and the origin attributes,
+    /// removes the failure attributes, and increments the replay count.
     fn of(record: &Record, letters: &TopicName, offset: Offset) -> Replayed {
         let mut message = record.to_message(letters, "", offset, None);
         let attributes = &mut message.attributes;

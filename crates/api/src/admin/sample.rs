@@ -1,5 +1,5 @@
-//! What the latest messages of a topic look like: those that are JSON, the schema that they have in
-//! common, and from when to when there are any.
+//! Samples a topic's latest messages as JSON, infers a schema from them, and reports the topic's
+//! offset and time range.
 
 use super::peek_messages::latest;
 use crate::admin::deps::AdminDeps;
@@ -12,7 +12,7 @@ use danube_wire::proto::danube_admin as proto;
 use danube_wire::record::Record;
 use std::sync::Arc;
 
-/// Messages that are looked at unless somebody says otherwise, and at most.
+/// Default number of messages in a JSON sample.
 const SHOWN: u32 = 10;
 const INFERRED_FROM: u32 = 100;
 const MESSAGES_MAX: u32 = 500;
@@ -70,7 +70,7 @@ pub(super) async fn time_range(
         let bounds = log.bounds();
         let first = message(&partition, &log, bounds.start).await?;
         let last = message(&partition, &log, Offset(bounds.next.0.saturating_sub(1))).await?;
-        // Between its bounds a log that was damaged or is new may have nothing.
+        // A new or damaged log may have no messages within its bounds.
         let Some(((from, earliest), (to, latest))) = first.zip(last) else { continue };
         let is_first = !range.has_messages;
         let lower = |known: u64, found: u64| if is_first { found } else { known.min(found) };
@@ -83,7 +83,7 @@ pub(super) async fn time_range(
     Ok(range)
 }
 
-/// The first message from `from` on: its offset, and when it was published.
+/// Returns the offset and publish time of the first message at or after `from`.
 async fn message(
     name: &TopicName,
     log: &TopicLog,

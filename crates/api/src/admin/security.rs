@@ -1,7 +1,7 @@
-//! Roles, bindings and tokens.
+//! Admin RPCs for roles, bindings and tokens.
 //!
-//! Whom this broker's own configuration allows everything counts as an administrator, so the last binding
-//! that makes one can go while such a one is left.
+//! Super admins in this broker's configuration count as administrators, so the last administrator
+//! binding can be deleted while one of them remains.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -16,9 +16,9 @@ use danube_core::name::{PrincipalName, RoleName};
 use danube_core::{Fault, WallMs};
 use danube_wire::proto::{control, danube_admin as proto};
 
-/// How long a token is good unless somebody says otherwise.
+/// Default token lifetime, in seconds.
 const TTL_S: u64 = 24 * 60 * 60;
-/// Times in tokens are full seconds, rounded down.
+/// Milliseconds per second. Token timestamps are rounded down to whole seconds.
 const SECOND_MS: u64 = 1_000;
 
 pub(super) async fn create_role(
@@ -136,7 +136,7 @@ pub(super) async fn issue_token(
     let ttl_s = if request.ttl_seconds == 0 { TTL_S } else { request.ttl_seconds };
     check_duration("ttl", ttl_s.saturating_mul(SECOND_MS))?;
     let now = Clock::wall();
-    // One of the second in which the others were revoked would be taken for one of them.
+    // A token issued in the same second as a revocation would count as revoked, so date it later.
     let view = deps.catalog.view();
     let revoked = view.revoked().find(|(subject, _)| **subject == principal.name);
     let from = revoked.map_or(now, |(_, at)| WallMs(now.0.max(at.0 + SECOND_MS)));

@@ -1,7 +1,7 @@
-//! Put a subscription's cursor: to a place of the log, on one topic or on all its partitions.
+//! Moves a subscription's cursor to a position in the log, on one topic or on all its partitions.
 //!
-//! Every partition is asked where it would go before the first one moves, so that a position which
-//! one of them refuses moves none.
+//! The position is validated in every partition first, so no cursor moves if any partition rejects
+//! it.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_topics::scan;
@@ -46,7 +46,8 @@ pub(super) async fn compatible(
 ) -> Result<proto::SeekSubscriptionResponse, Fault> {
     let position = match (request.to_offset, request.to_timestamp_ns) {
         (Some(offset), None) => Position::Offset(Offset(offset)),
-        // The log knows milliseconds; what came earlier in the same one is not wanted.
+        // The log has millisecond resolution. Round up to exclude earlier messages of the same
+        // millisecond.
         (None, Some(ns)) => Position::Time(WallMs(ns.div_ceil(1_000_000))),
         _ => {
             return Err(Fault::invalid(format!(
@@ -78,7 +79,7 @@ pub(super) async fn compatible(
     })
 }
 
-/// What is to be done in one partition.
+/// A planned cursor move in one partition.
 struct Move {
     partition: TopicName,
     old: Offset,
@@ -112,7 +113,8 @@ async fn plan(
     Ok(moves)
 }
 
-/// `wanted`, if the log has it or ends there; the nearest offset that it has, if that will do.
+/// Checks that `target` is within the log's bounds, including its end. With `clamp`, returns the
+/// nearest valid offset instead of an error.
 fn within(
     partition: &TopicName,
     bounds: Bounds,

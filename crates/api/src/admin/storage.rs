@@ -1,6 +1,6 @@
-//! Where the log is stored beside this broker's disk, and what topics promise of that.
+//! Admin RPCs that configure and describe remote storage, and set a topic's persistence level.
 //!
-//! Law: a store is tried before it is taken.
+//! Invariant: remote storage is probed before it is committed to the catalog.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -14,7 +14,8 @@ use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a store may take to show that it can be trusted: some let those who create the same object wait for seconds.
+/// Timeout for probing remote storage. It is long because some object stores delay concurrent
+/// creates of the same object by seconds.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(45);
 const LOCAL: &str = "local";
 
@@ -59,7 +60,8 @@ pub(super) async fn configure(
     Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
 }
 
-/// Refuses another store while something is in the present one only. To be asked last: files may leave at any time.
+/// Rejects a change of storage location while offloaded segments exist only in the current one.
+/// Call this last before the commit, because segments can be offloaded at any time.
 pub(super) async fn check_moves(deps: &AdminDeps, next: Option<&Storage>) -> Result<(), Fault> {
     let view = deps.catalog.view();
     let place = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
@@ -71,7 +73,8 @@ pub(super) async fn check_moves(deps: &AdminDeps, next: Option<&Storage>) -> Res
     }
 }
 
-/// Whether the store does what a log needs; its place.
+/// Checks that the remote storage supports the operations that the log needs, and returns its
+/// location.
 pub(super) async fn try_out(storage: &Storage) -> Result<String, Fault> {
     let invalid = |error: danube_tier::PlaceError| Fault::invalid(error.to_string());
     storage.check()?;

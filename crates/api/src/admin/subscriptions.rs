@@ -1,4 +1,5 @@
-//! Subscriptions of a topic: list, remove, and how many deliveries they may have out.
+//! Lists, creates and deletes a topic's subscriptions, and gets and sets their limit on
+//! unacknowledged messages.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;

@@ -1,4 +1,4 @@
-//! Templates: what there is, and away with one. They are set by manifests.
+//! Lists and deletes topic templates. Templates are created by applying a manifest.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;

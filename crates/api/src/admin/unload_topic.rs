@@ -1,6 +1,6 @@
-//! Let go of a topic: its clients are told to look it up again, and the next request loads it. The
-//! answer comes when everything that was asked of it before is written. In a cluster it goes to another
-//! broker, with its partitions and dead letters, if one takes topics.
+//! Unloads a topic: its clients must look it up again, and the next request reloads it. The RPC
+//! returns after all pending writes complete. In a cluster, the topic moves with its partitions and
+//! dead-letter topic to another broker, if one is active.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_cluster::drain;

@@ -1,6 +1,7 @@
-//! Where what was published is until the shared store has it.
+//! Configures the write buffer, which holds published messages until they reach remote storage.
+//! Settings omitted from a request keep their values.
 //!
-//! Law: a server is tried before it is taken. What is not said stays as it is.
+//! Invariant: the servers are probed before the configuration is committed.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
@@ -46,12 +47,13 @@ pub(super) async fn configure(
     })
 }
 
-/// Refuses servers that cannot be a write buffer.
+/// Probes the configured servers, and fails if they cannot serve as a write buffer.
 pub(super) async fn try_out(wanted: &WriteBuffer) -> Result<(), Fault> {
     buffer(wanted).try_out().await.map_err(|error| Fault::precondition(error.to_string()))
 }
 
-/// What is asked for, on top of what there is or of a profile.
+/// Builds the write buffer configuration by applying the request to the named profile, or else to
+/// the current configuration.
 fn wanted(
     known: Option<&WriteBuffer>,
     request: proto::ConfigureWriteBufferRequest,

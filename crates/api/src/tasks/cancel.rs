@@ -1,8 +1,10 @@
-//! Cancel a tree of tasks on a topic.
+//! Cancels a tree of tasks on a topic by committing a tombstone to the catalog.
 //!
-//! Law: it returns when the catalog has the tombstone and each partition works by it. A later owner gets the topic by a later
-//! change of the catalog, so it has the tombstone before it delivers anything. No tombstone goes within its topic's retention time,
-//! or while a message from before it is unfinished.
+//! The RPC returns after every partition has applied the tombstone. A later owner receives the
+//! topic through a later catalog change, so it sees the tombstone before it delivers anything.
+//!
+//! Invariant: a tombstone is kept for the topic's retention time, and while any older message is
+//! unacknowledged.
 
 use super::list::check_exists;
 use crate::tasks::deps::TaskDeps;
@@ -14,9 +16,9 @@ use danube_core::task::TaskId;
 use danube_core::{Fault, Position, TopicName, WallMs};
 use danube_wire::proto::task as proto;
 
-/// Bytes of a reason that the catalog keeps.
+/// Maximum length of a cancellation reason in bytes. Longer reasons are truncated.
 const REASON_LEN_MAX: usize = 256;
-/// How long a tombstone stays at least where the topic has no retention time, in milliseconds.
+/// Minimum tombstone lifetime for a topic without a retention time, in milliseconds.
 const KEPT_MS_MIN: u64 = 3_600_000;
 
 pub(crate) async fn call(
@@ -26,7 +28,7 @@ pub(crate) async fn call(
     let proto::CancelTasksRequest { topic, root, mut reason } = request;
     let topic = TopicName::parse(&topic)?;
     let partitions = deps.catalog.partitions(&topic)?;
-    // Otherwise whatever gets that offset one day would be cancelled.
+    // Require the task to exist, or a future message at that offset would be cancelled.
     if let Some(id) = root.parse::<TaskId>().ok().filter(|id| id.topic.base() == topic.base()) {
         check_exists(deps, &id)?;
     }
@@ -45,10 +47,10 @@ pub(crate) async fn call(
     Ok(proto::CancelTasksResponse { interrupted })
 }
 
-/// Whether a topic needs tombstones that are older than its retention time.
+/// Checks whether a topic still needs tombstones that are older than its retention time.
 ///
 /// # Errors
-/// `Exhausted` where one that it needs would have to give way to that of `root`.
+/// `Exhausted` if adding a tombstone for `root` would evict one that is still needed.
 async fn needs_expired(deps: &TaskDeps, name: &TopicName, root: &str) -> Result<bool, Fault> {
     let view = deps.catalog.view();
     let Some(topic) = view.topic(name).filter(|it| !it.cancelled.is_empty()) else {
@@ -68,7 +70,7 @@ async fn needs_expired(deps: &TaskDeps, name: &TopicName, root: &str) -> Result<
     Ok(kept_ms.is_some() && has_unfinished(deps, name, topic, horizon).await?)
 }
 
-/// Whether a message that came before `at` may still be delivered.
+/// Checks whether a message published before `at` may still be delivered.
 async fn has_unfinished(
     deps: &TaskDeps,
     name: &TopicName,

@@ -1,4 +1,5 @@
-//! Make a topic for tasks, where a producer could make one.
+//! Creates a task queue topic if it does not exist, under the same rules as a topic that a producer
+//! creates.
 
 use crate::tasks::deps::TaskDeps;
 use danube_core::{Delivery, Fault, Intent, TopicName};

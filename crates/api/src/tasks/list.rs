@@ -1,8 +1,9 @@
-//! How tasks stand: the unfinished ones, one, or a tree. Each broker tells of the topics that it serves.
+//! Lists task states: all unfinished tasks, a single task, or a task tree. Each broker reports on
+//! the topics that it owns.
 //!
-//! There is no index of trees: it would cost every publish, for a question that people ask. The newest part of each log is read.
-//!
-//! Law: what is read is bounded, and the answer says what was left out.
+//! Trees are found by scanning the newest part of each log, because an index would slow every
+//! publish for the sake of an occasional query. Reads are bounded, and the response states what was
+//! omitted.
 
 use super::row;
 use crate::tasks::deps::TaskDeps;
@@ -19,13 +20,13 @@ use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
 use danube_wire::record::Record;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Tasks of one answer: unless it is said, and at most.
+/// Default number of tasks in a response.
 const LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
-/// The latest messages of a topic among which a tree is looked for, and their bytes.
+/// Maximum number of a topic's latest messages that are scanned for a task tree.
 const SEARCHED_MAX: u64 = 200_000;
 const SEARCHED_BYTES_MAX: usize = 512 << 20;
-/// Sentences about what was left out.
+/// Maximum number of notes about omitted results in a response.
 const GAPS_MAX: usize = 20;
 const PART: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 
@@ -75,7 +76,8 @@ pub(super) async fn call(
     Ok(answer)
 }
 
-/// Whether its messages are tasks, where nobody has named it.
+/// Checks whether a topic is a non-empty task queue. Decides which topics are listed when the
+/// request names none.
 fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
     let is_declared = topic.settings.as_ref().is_some_and(|it| it.intent == Intent::TaskQueue)
         || !topic.overrides.queue.is_empty();
@@ -84,8 +86,10 @@ fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
         && (is_declared || Mark::ALL.iter().any(|mark| mark.is_in(log)))
 }
 
+/// Checks that a task has been published.
+///
 /// # Errors
-/// `NotFound` unless the task was published.
+/// `NotFound` if its topic or offset does not exist.
 pub(super) fn check_exists(deps: &TaskDeps, id: &TaskId) -> Result<(), Fault> {
     let view = deps.catalog.view();
     match view.topic(&id.topic).map(|topic| deps.topics.log_of(&id.topic, topic)).transpose()? {
@@ -94,7 +98,7 @@ pub(super) fn check_exists(deps: &TaskDeps, id: &TaskId) -> Result<(), Fault> {
     }
 }
 
-/// The part of a request that is about one topic partition.
+/// A task listing request applied to one topic partition.
 struct Search<'a> {
     deps: &'a TaskDeps,
     name: &'a TopicName,
@@ -131,7 +135,7 @@ impl Search<'_> {
             }
             None => Wanted::At(Vec::new()),
         };
-        // A topic is not loaded to hear that it has nothing.
+        // Avoid loading a topic that has no matching tasks.
         let wants_unfinished = match &wanted {
             Wanted::At(offsets) if offsets.is_empty() => return Ok(()),
             wanted => matches!(wanted, Wanted::Unfinished(_)),
@@ -163,7 +167,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// The messages of the tree.
+    /// Scans the newest part of the log for the tasks of the requested tree. Adds a note to `gaps`
+    /// if the scan was incomplete.
     async fn tree(&self, gaps: &mut Vec<String>) -> Result<BTreeMap<Offset, Task>, Fault> {
         let bounds = self.log.bounds();
         let first = self.log.last(SEARCHED_MAX).max(bounds.start);
@@ -185,7 +190,7 @@ impl Search<'_> {
         Ok(found)
     }
 
-    /// The messages at these offsets, as far as they are kept.
+    /// Reads the tasks at `offsets`, skipping messages that are no longer retained.
     async fn read(&self, mut offsets: BTreeSet<Offset>) -> Result<Vec<(Offset, Task)>, Fault> {
         let mut found = Vec::new();
         while let Some(&from) = offsets.first() {
@@ -214,7 +219,7 @@ fn cut(request: &ListTasksRequest, answer: &mut ListTasksResponse) {
     answer.gaps.truncate(GAPS_MAX);
 }
 
-/// Each broker is asked the same.
+/// Leaves the request unchanged, because every broker receives the same query.
 pub(super) fn as_it_is(_: &mut ListTasksRequest) {}
 
 pub(super) fn merge(

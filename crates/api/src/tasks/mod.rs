@@ -1,6 +1,5 @@
-//! The package `danube.task.v1`: tasks from outside their deliveries, one file for each kind of call.
-//!
-//! It is served to clients and to administrators. What it leaves to others: every decision.
+//! The `danube.task.v1` gRPC service, which inspects and controls tasks outside of their delivery.
+//! It is served to both clients and administrators.
 
 pub(crate) mod cancel;
 mod create_queue;
@@ -28,7 +27,7 @@ pub fn server(dispatcher: Dispatcher, deps: &Arc<TaskDeps>) -> TasksServer<TaskS
     TasksServer::new(TaskService { dispatcher, deps: Arc::clone(deps) })
 }
 
-/// Whose methods these are, for the macros.
+/// The service type that the RPC macros implement methods for.
 type This = TaskService;
 
 impl Tasks for TaskService {

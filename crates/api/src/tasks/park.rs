@@ -1,4 +1,4 @@
-//! Have a task wait for a person, and go on.
+//! Parks a task until it receives human input, and resumes it.
 
 use super::list::check_exists;
 use crate::tasks::deps::TaskDeps;

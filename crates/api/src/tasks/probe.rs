@@ -1,4 +1,4 @@
-//! Tell whoever waits for a reply whether one can still come.
+//! Reports to a client that awaits a task's reply whether the reply can still arrive.
 
 use crate::tasks::deps::TaskDeps;
 use danube_broker_topics::topic::{SeenTask, Wanted};
@@ -15,7 +15,7 @@ pub(super) async fn call(
     else {
         return Ok(proto::ProbeTaskResponse { has_consumers: false, is_lost: true });
     };
-    // First, because they come back when the topic is loaded.
+    // Count dormant consumers first, because they reattach when the topic is loaded.
     let resting = deps.topics.resting(deps.topics.known(&first)?);
     let wanted = Wanted::At(request.offset.map(Offset).into_iter().collect());
     let seen = deps.topics.get(&first).await?.look(wanted).await?;

@@ -1,4 +1,4 @@
-//! One task in words: what its message says, and how it stands.
+//! Converts a task's message and delivery state into a row of a task listing.
 
 use danube_broker_topics::topic::SeenTask;
 use danube_catalog::Tombstones;
@@ -9,7 +9,7 @@ use danube_core::{TopicName, WallMs};
 use danube_wire::proto::task as proto;
 use danube_wire::record::Record;
 
-/// What a message says of itself; `until` is when it is due.
+/// Builds a task row from the message alone. The row's `until` is the scheduled delivery time.
 pub(super) fn of_message(record: &Record) -> proto::Task {
     let task = record.task().unwrap_or_default();
     let parent = record.attribute(attribute::PARENT).filter(|it| it.len() <= KEY_LEN_MAX);
@@ -24,7 +24,7 @@ pub(super) fn of_message(record: &Record) -> proto::Task {
     }
 }
 
-/// The same with how it stands at `now`.
+/// Completes the row in `message` with the task's ID and its state at `now`.
 pub(super) fn of_task(
     topic: &TopicName,
     cancelled: &Tombstones,
@@ -44,7 +44,7 @@ pub(super) fn of_task(
             (Phase::Finished(Some(Ending::Duplicate)), _) => ended("duplicate"),
             (Phase::Finished(Some(Ending::DeadLettered)), _) => ended("dead_lettered"),
             (Phase::Finished(Some(Ending::Dropped)), _) => ended("dropped"),
-            // Also what no subscription has read yet.
+            // A tombstone also cancels tasks that no subscription has read yet.
             (_, Some(tombstone)) => ("cancelled", tombstone.reason.clone(), tombstone.at, never),
             (Phase::Finished(Some(Ending::Cancelled)), _) => ended("cancelled"),
             (Phase::Running { lease: Some((since, until)), .. }, _) => {

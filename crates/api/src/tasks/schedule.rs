@@ -1,4 +1,4 @@
-//! Set, remove and list the schedules of a topic; [`danube_broker_topics::schedules`] fires them.
+//! Sets, removes and lists a topic's schedules. [`danube_broker_topics::schedules`] runs them.
 
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
