@@ -1,42 +1,42 @@
-//! The broker's two clocks. Law: this is the only file of the crate that asks what time it is, so
-//! that every decision below gets the time as an argument.
+//! The broker's monotonic clock and wall clock.
 
 use danube_core::{Tick, WallMs};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A monotonic clock for delays, counted from the process's start.
+/// A monotonic clock for delays and latencies, measured from its creation.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     origin: Instant,
 }
 
 impl Clock {
-    /// A clock that starts at tick 0 now.
+    /// Creates a clock whose tick 0 is now.
     pub fn start() -> Clock {
         Clock { origin: Instant::now() }
     }
 
-    /// The present moment on the monotonic clock.
+    /// Returns the current monotonic time.
     pub fn now(&self) -> Tick {
         Clock::tick(self.elapsed())
     }
 
-    /// The moment at which so much had [`elapsed`](Self::elapsed).
+    /// Converts a duration from [`elapsed`](Self::elapsed) to a tick, rounding down to
+    /// milliseconds.
     pub fn tick(elapsed: Duration) -> Tick {
         Tick(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Time since the clock's start, fine enough to measure a latency with.
+    /// Returns the time since the clock started, at full resolution for measuring latencies.
     pub fn elapsed(&self) -> Duration {
         self.origin.elapsed()
     }
 
-    /// The moment `tick` as tokio's timer wants it.
+    /// Converts `tick` to an instant for tokio's timers.
     pub fn instant(&self, tick: Tick) -> tokio::time::Instant {
         (self.origin + Duration::from_millis(tick.0)).into()
     }
 
-    /// The present moment on the wall, for records and people.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch.
     pub fn wall() -> WallMs {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         WallMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
@@ -44,7 +44,7 @@ impl Clock {
 }
 
 impl Clock {
-    /// The present moment on the wall, as finely as the system has it, for spans.
+    /// Returns the wall-clock time at full resolution, for trace spans.
     pub(crate) fn system() -> SystemTime {
         SystemTime::now()
     }

@@ -1,6 +1,6 @@
 //! A broker's clocks, metrics, recent log lines and trace spans.
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod clock;

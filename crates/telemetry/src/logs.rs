@@ -1,9 +1,7 @@
-//! The last lines of the log, for those who have no way to the machine.
+//! An in-memory ring buffer of recent log lines, for operators without shell access to the machine.
 //!
-//! Whoever makes the subscriber fills it (the binary does); a broker that is handed none has an empty
-//! one. What is left to others: which lines there are, and where else they go.
-//!
-//! Law: bounded in lines and in what one line may hold; whoever logs waits for a short lock at most.
+//! The binary's `tracing` subscriber fills the buffer; without such a subscriber it stays empty.
+//! The number of lines and the length of each message and field are bounded.
 
 use danube_core::secret::redact_urls;
 use danube_core::{Fault, WallMs};
@@ -13,46 +11,48 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tracing::Level;
 
-/// Lines that are kept.
+/// Maximum number of log lines in the buffer.
 const LINES_MAX: usize = 5_000;
-/// Bytes of a message, or of one field, that are kept.
+/// Length in bytes at which a log message or field value is truncated.
 const TEXT_LEN_MAX: usize = 1_000;
 
-/// One line of the log.
+/// One captured `tracing` event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    /// When it was written.
+    /// Wall-clock time of the log event.
     pub at: WallMs,
-    /// How severe it is.
+    /// Severity of the log event.
     pub level: Level,
-    /// The module that speaks.
+    /// The `tracing` target, usually the path of the module that logged the event.
     pub target: String,
-    /// What it says.
+    /// Text of the log message.
     pub message: String,
-    /// What it says it about.
+    /// Structured fields of the log event, as name and value.
     pub fields: Vec<(&'static str, String)>,
 }
 
-/// The last lines, shared by those who write and those who read.
+/// A ring buffer of recent log lines. Clones share the same buffer.
 #[derive(Debug, Clone, Default)]
 pub struct Logs(Arc<Mutex<VecDeque<LogLine>>>);
 
-/// Which lines somebody wants.
+/// Criteria for selecting buffered log lines.
 #[derive(Debug, Clone)]
 pub struct Wanted {
-    /// The least severe.
+    /// Lowest severity to include.
     pub level: Level,
-    /// What the target begins with.
+    /// Required prefix of the `tracing` target.
     pub target: String,
-    /// In the message or a field, in lower case.
+    /// Substring that the message or a field value must contain, ignoring case. Must be given in
+    /// lower case.
     pub contains: String,
     pub since: WallMs,
-    /// The latest so many.
+    /// Maximum number of lines to return. The newest matches are kept.
     pub limit: usize,
 }
 
 impl Logs {
-    /// Takes in a line.
+    /// Appends a log line, evicting the oldest if the buffer is full. Redacts URL credentials and
+    /// truncates long text.
     pub fn push(&self, mut line: LogLine) {
         cut(&mut line.message);
         line.fields.iter_mut().for_each(|(_, value)| cut(value));
@@ -63,7 +63,7 @@ impl Logs {
         lines.push_back(line);
     }
 
-    /// The lines that are wanted, in their order, and how many there are in all.
+    /// Returns the matching log lines, oldest first, and the total number of buffered lines.
     pub fn find(&self, wanted: &Wanted) -> (Vec<LogLine>, usize) {
         let lines = self.0.lock();
         let found = lines.iter().rev().filter(|line| wanted.takes(line)).take(wanted.limit);
@@ -85,10 +85,10 @@ impl Wanted {
     }
 }
 
-/// A level by its name; empty is all of them.
+/// Parses a log level name, ignoring case. An empty name means `TRACE`, which includes every level.
 ///
 /// # Errors
-/// `Invalid`, with those that there are.
+/// Returns `Invalid` for an unknown name; the message lists the valid names.
 pub fn level(name: &str) -> Result<Level, Fault> {
     let levels = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
     if name.is_empty() {

@@ -1,11 +1,7 @@
-//! Spans for messages that belong to a recorded trace: one for the publish, one for each delivery
-//! up to what becomes of it.
+//! OpenTelemetry spans for messages: one for the publish, and one per delivery until its outcome.
 //!
-//! A message belongs to a trace when its attributes say so (W3C `traceparent`). What is left to
-//! others: where spans go, and whether there are any (the binary hands in a tracer or none).
-//!
-//! Law: without a tracer nothing here costs more than a look whether there is one, and a message
-//! without a recorded `traceparent` never gets a span.
+//! Only a message with a sampled W3C `traceparent` attribute gets spans. The binary supplies the
+//! tracer; without one, tracing costs a single check.
 
 use crate::Clock;
 use danube_core::{FaultKind, Offset, SubscriptionName, TopicName};
@@ -21,19 +17,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Where spans are made, if anywhere.
+/// Creates message spans if an OpenTelemetry tracer is configured.
 #[derive(Debug, Clone, Default)]
 pub struct Traces(Option<Arc<BoxedTracer>>);
 
-/// What a message says of its trace, which is recorded.
+/// The sampled trace context carried in a message's attributes.
 #[derive(Debug, Clone)]
 pub struct Parent(SpanContext);
 
 impl Parent {
-    /// Reads the two attributes; `None` when they name no recorded trace.
+    /// Parses the W3C trace context attributes. Returns `None` if `traceparent` is invalid or not
+    /// sampled.
     pub fn read(traceparent: &str, tracestate: Option<&str>) -> Option<Parent> {
         let parent = TraceParent::parse(traceparent).filter(TraceParent::is_sampled)?;
-        // A state that cannot be read is left out, as the recommendation wants it.
+        // An invalid `tracestate` is ignored, as W3C Trace Context specifies.
         let state = tracestate.and_then(|text| text.parse::<TraceState>().ok());
         Some(Parent(SpanContext::new(
             TraceId::from_bytes(parent.trace_id),
@@ -79,7 +76,7 @@ impl Traces {
         builder.start_with_context(tracer, &parent)
     }
 
-    /// A publish that came to its end just now, after `took`.
+    /// Records the span of a publish that has just finished and lasted `took`.
     pub fn published(
         &self,
         topic: &TopicName,
@@ -98,18 +95,18 @@ impl Traces {
         span.end_with_timestamp(end);
     }
 
-    /// For the deliveries of one subscription.
+    /// Creates the tracker of delivery spans for one subscription.
     pub fn deliveries(&self) -> Deliveries {
         Deliveries { traces: self.clone(), open: BTreeMap::new() }
     }
 }
 
-/// An offset as back ends show numbers.
+/// Returns a message offset as a span attribute, saturating at `i64::MAX`.
 fn offset_of(offset: Offset) -> KeyValue {
     KeyValue::new("messaging.danube.message.offset", i64::try_from(offset.0).unwrap_or(i64::MAX))
 }
 
-/// The spans of messages that one subscription has out: at most as many as its window is wide.
+/// The open spans of a subscription's in-flight messages. The delivery window bounds their number.
 #[derive(Debug)]
 pub struct Deliveries {
     traces: Traces,
@@ -117,7 +114,8 @@ pub struct Deliveries {
 }
 
 impl Deliveries {
-    /// A message is handed to a connection.
+    /// Starts a span for a message passed to a consumer's connection, if it carries a sampled trace
+    /// context.
     pub fn begin(
         &mut self,
         topic: &TopicName,
@@ -135,12 +133,14 @@ impl Deliveries {
         ));
         span.set_attribute(offset_of(offset));
         span.set_attribute(KeyValue::new("messaging.danube.delivery.attempt", i64::from(attempt)));
-        // One that was given back without a word goes out again.
+        // A message released without an ack or nack still has a span open from its previous
+        // delivery.
         self.end(offset, "given back");
         self.open.insert(offset, span);
     }
 
-    /// Says what became of a delivery, if it has a span.
+    /// Ends the span of the delivery at `offset`, if it has one. Any outcome but `ack` is marked as
+    /// an error.
     pub fn end(&mut self, offset: Offset, outcome: &'static str) {
         if self.open.is_empty() {
             return;
@@ -154,7 +154,7 @@ impl Deliveries {
         }
     }
 
-    /// All that are out are void.
+    /// Ends all open delivery spans with `outcome`.
     pub fn end_all(&mut self, outcome: &'static str) {
         while let Some(offset) = self.open.first_key_value().map(|(offset, _)| *offset) {
             self.end(offset, outcome);

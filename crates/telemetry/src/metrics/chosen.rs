@@ -1,44 +1,43 @@
-//! Which topics and subscriptions have series of their own, so that twenty thousand of them do not
-//! make a scrape of a million lines.
+//! Limits metric cardinality by choosing which topics and subscriptions get their own series. The
+//! busiest do; the others are summed in the `_rest` series.
 //!
-//! The busiest have series of their own and the others are summed in one. Everything counted is in
-//! exactly one of the two at any time, and both only grow: what a topic counted before it got a
-//! series of its own stays in the sum, and what it counted in its own series stays there when it
-//! loses it. So a rate over all series is right whoever moves.
-//!
-//! Law: pure; the time of a look comes in as an argument.
+//! Invariant: every increment is reported in exactly one series, and no counter decreases. When a
+//! topic gains or loses its own series, earlier counts stay where they were reported, so a rate
+//! over all series remains correct.
 
 use super::numbers::Counted;
 use std::cmp::Ordering;
 use std::time::Duration;
 
-/// Time after which traffic counts half.
+/// Half-life of the exponentially decaying traffic score.
 const HALF_LIFE: Duration = Duration::from_secs(600);
-/// Who has a series of its own keeps it until another has so many times its traffic.
+/// Hysteresis: a topic or subscription keeps its own series until another has this multiple of its
+/// traffic.
 const STICKINESS: f64 = 2.0;
 
-/// What is remembered of one topic or subscription from look to look.
+/// Ranking state of one topic or subscription, kept between scrapes.
 #[derive(Debug, Default)]
 pub(super) struct Standing {
-    /// Traffic, of which older counts less.
+    /// Traffic score, which decays with [`HALF_LIFE`].
     score: f64,
-    /// Traffic in all, at the last look.
+    /// Value of the traffic counter at the previous scrape.
     seen: u64,
-    /// Whether somebody should look at it, busy or not.
+    /// Whether the entry has a problem that gives it priority regardless of traffic.
     troubled: bool,
-    /// Whether it has series of its own.
+    /// Whether the entry has its own series rather than being summed in `_rest`.
     own: bool,
-    /// Whether that was ever decided.
+    /// Whether a scrape has yet assigned the entry to its own series or to `_rest`.
     placed: bool,
-    /// Whether it had some before, lost them and got them again.
+    /// Whether the entry lost its own series and later regained them.
     back: bool,
-    /// What it counted that is shown in the other place: in the sum while it has series of its
-    /// own, in those while it has none.
+    /// Counts reported in the series that the entry does not currently use: in `_rest` while it has
+    /// its own series, and in its own series otherwise.
     elsewhere: Counted,
 }
 
 impl Standing {
-    /// Takes in how much traffic there has been in all, and whether something is wrong.
+    /// Updates the score from the cumulative `traffic` counter and the time since the previous
+    /// scrape.
     pub(super) fn look(&mut self, traffic: u64, troubled: bool, passed: Duration) {
         let halvings = passed.as_secs_f64() / HALF_LIFE.as_secs_f64();
         let fresh = traffic.saturating_sub(self.seen);
@@ -47,22 +46,24 @@ impl Standing {
         self.troubled = troubled;
     }
 
-    /// Gives or takes its own series; it has counted `counted` so far.
+    /// Assigns the entry to its own series or to `_rest`. `counted` holds its totals so far.
     pub(super) fn place(&mut self, own: bool, counted: &Counted) {
         if self.placed && self.own != own {
             self.back = own && self.elsewhere.counters.iter().any(|count| *count > 0);
-            // What was in the one place stays there, which is now the other.
+            // Counts stay in the series that reported them, which now becomes the inactive one.
             self.elsewhere = counted.without(&self.elsewhere);
         }
         (self.own, self.placed) = (own, true);
     }
 
-    /// Whether its series begin with what they had counted when they were taken away.
+    /// Returns whether the entry's own series resume from earlier values instead of starting at
+    /// zero.
     pub(super) fn is_back(&self) -> bool {
         self.back
     }
 
-    /// Of what it has counted, what is shown in its own series and what in the sum.
+    /// Splits the totals in `counted` into the part for the entry's own series and the part for
+    /// `_rest`.
     pub(super) fn split(&self, counted: &Counted) -> (Counted, Counted) {
         let here = counted.without(&self.elsewhere);
         if self.own { (here, self.elsewhere.clone()) } else { (self.elsewhere.clone(), here) }
@@ -73,8 +74,8 @@ impl Standing {
     }
 }
 
-/// Which of `standings` are to have series of their own, at most `max`: the busiest, and of those in
-/// trouble up to a quarter of `max` before them.
+/// Returns, for each entry, whether it gets its own series. At most `max` do: up to a quarter of
+/// the slots go first to entries that need attention, and the remainder to the busiest.
 pub(super) fn choose(standings: &[&Standing], max: usize) -> Vec<bool> {
     if standings.len() <= max {
         return vec![true; standings.len()];
@@ -89,7 +90,8 @@ pub(super) fn choose(standings: &[&Standing], max: usize) -> Vec<bool> {
     own
 }
 
-/// Brings the heaviest `max` of `indices` to the front; answers how many there are.
+/// Moves the `max` indices with the highest weight to the front, and returns how many were
+/// selected.
 fn heaviest(standings: &[&Standing], indices: &mut [usize], max: usize) -> usize {
     if max == 0 || indices.len() <= max {
         return indices.len().min(max);

@@ -1,29 +1,28 @@
-//! What the broker as a whole has to say at one scrape, and how each figure is shown.
-//!
-//! Law: gathering it waits for nothing but short locks of the log; a system without `/proc` shows
-//! the figures of the process as 0.
+//! Broker-wide statistics for one scrape, and their conversion to metric samples. On a system
+//! without `/proc`, the process statistics are 0.
 
 use danube_core::NodeId;
 use danube_meta::MetaStats;
 use danube_store::{FLUSH_BOUNDS_US, StoreStats};
 
-/// One value with its labels.
+/// A metric value with its labels.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Sample {
     pub(super) labels: Vec<(&'static str, String)>,
     pub(super) value: Value,
 }
 
-/// A value as it is shown.
+/// A metric value in the unit in which it is exported.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
     Whole(u64),
     Broken(f64),
-    /// Upper bounds with the count of each class, and the sum.
+    /// Histogram buckets as upper bound and non-cumulative count, followed by the sum of all
+    /// observations.
     Classed(Vec<(f64, u64)>, f64),
 }
 
-/// What the broker as a whole has to say.
+/// Broker-wide statistics, collected for one metrics scrape.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Figures {
     pub node: NodeId,
@@ -32,15 +31,15 @@ pub struct Figures {
     pub loads: u64,
     pub unloads: u64,
     pub store: StoreStats,
-    /// 1 if nothing can be written.
+    /// 1 while the local log cannot be written, otherwise 0.
     pub log_failing: u64,
     pub meta: MetaStats,
     pub process: Process,
-    /// By address: those that there are, and how many were refused.
+    /// Open and refused connections per listener, in the order of [`LISTENER_LABELS`].
     pub connections: [(u64, u64); 3],
-    /// Handshakes that came to nothing, in the order of [`FAILURES`].
+    /// Failed TLS handshakes per reason, in the order of [`HANDSHAKE_FAILURE_LABELS`].
     pub handshakes_failed: [u64; FAILURES.len()],
-    /// Days until the certificate that is shown expires; `None` without TLS.
+    /// Days until the server's TLS certificate expires; `None` without TLS.
     pub certificate_days: Option<f64>,
     pub certificates_refused: u64,
 }
@@ -161,18 +160,18 @@ impl Figures {
     }
 }
 
-/// What the system says of this process.
+/// Resource usage of this process, as reported by `/proc`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Process {
     pub cpu_seconds: f64,
     pub resident_bytes: u64,
     pub(crate) open_files: u64,
-    /// Seconds since 1970.
+    /// Process start time in seconds since the Unix epoch.
     pub(crate) start_seconds: f64,
 }
 
 impl Process {
-    /// As things are now.
+    /// Reads the current resource usage from `/proc`. Unavailable values are 0.
     pub fn read() -> Process {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         let system = std::fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -180,14 +179,14 @@ impl Process {
         Process { open_files, ..Process::parse(&stat, &system).unwrap_or_default() }
     }
 
-    /// Reads `/proc/self/stat`, which counts in ticks since the system started, and of `/proc/stat`
-    /// when that was.
+    /// Parses the contents of `/proc/self/stat`. Its start time is in clock ticks since boot, so
+    /// the boot time is taken from `system`, the contents of `/proc/stat`.
     fn parse(stat: &str, system: &str) -> Option<Process> {
-        // The name of the program stands in parentheses and may have any character.
+        // The program name is in parentheses and may contain any character.
         let (_, fields) = stat.rsplit_once(')')?;
         let fields: Vec<f64> =
             fields.split_whitespace().skip(1).map(|field| field.parse().unwrap_or(0.0)).collect();
-        // By the numbers of the manual, of which the fourth is the first here.
+        // Fields are numbered as in proc(5); `fields` begins with field 4.
         let field = |number: usize| fields.get(number - 4).copied();
         let started = system.lines().find_map(|line| line.strip_prefix("btime "))?;
         let page = rustix::param::page_size() as f64;
@@ -201,9 +200,9 @@ impl Process {
     }
 }
 
-/// Names of the addresses, in the order of [`Connections`].
+/// Values of the `address` label of the connection metrics, one per listener.
 pub const ADDRESSES: [&str; 3] = ["broker", "admin", "http"];
-/// Why handshakes come to nothing, as metrics call it.
+/// Values of the `reason` label of the metric for failed TLS handshakes.
 pub const FAILURES: [&str; 5] = ["too_many", "timeout", "closed", "refused", "protocol"];
 
 #[cfg(test)]

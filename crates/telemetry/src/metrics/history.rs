@@ -1,10 +1,7 @@
-//! The last hour of some metrics, one sample every ten seconds.
+//! Keeps one hour of history for selected metrics, sampled every ten seconds.
 //!
-//! A series keeps only samples at which it changed, so a topic without traffic costs nothing, and
-//! twenty thousand of them cost what those with series of their own do (`chosen.rs`). What is left to
-//! others: when a sample is taken, and by whom (one task of the broker).
-//!
-//! Law: pure; times come in as arguments, and a series that went away is a gap, not a line.
+//! A series stores only the samples at which its value changed, so idle topics use no memory. A
+//! period in which a series did not exist is a gap in its history.
 
 use super::Selector;
 use super::figures::Value;
@@ -15,54 +12,55 @@ use danube_core::WallMs;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Pause between two samples.
+/// Interval between two samples of the metric history.
 pub const PAUSE: Duration = Duration::from_secs(10);
-/// Samples that are kept: an hour of them.
+/// Number of samples in the metric history, which covers one hour.
 const SAMPLES_MAX: usize = 360;
 
-/// What a series is: its metric, and its labels in their order.
+/// Identifies a time series by metric name and ordered labels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Series {
     pub name: &'static str,
     pub labels: Vec<(&'static str, String)>,
 }
 
-/// A series at one moment.
+/// The value of one time series at one sampling time.
 #[derive(Debug, Clone)]
 pub(super) struct Found {
     series: Series,
     value: f64,
-    /// What it has is not from now.
+    /// Whether the series resumes after a gap, so that its value includes older counts.
     is_back: bool,
 }
 
-/// A series with its past.
+/// A time series with its latest value and its recorded history.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Told {
     pub series: Series,
-    /// `counter` or `gauge`.
+    /// The metric type: `counter` or `gauge`.
     pub kind: &'static str,
-    /// As it is now, or was last.
+    /// The current value, or the last recorded one if the series no longer exists.
     pub value: f64,
-    /// When it was what, in milliseconds since 1970.
+    /// Samples as pairs of time, in milliseconds since the Unix epoch, and value.
     pub history: Vec<(u64, f64)>,
 }
 
-/// The samples at which a series changed, by number; not a number where it went away.
+/// The changes of a series, as sample number and new value. NaN marks the start of a gap.
 type Changes = VecDeque<(u32, f64)>;
 
-/// The last hour.
+/// The last hour of samples of the metrics in [`HISTORY_METRICS`].
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// When each sample was taken, in milliseconds since 1970.
+    /// Time of each sample, in milliseconds since the Unix epoch.
     times: VecDeque<u64>,
-    /// The number of the first of them: as many have been forgotten.
+    /// Number of the oldest retained sample, which equals the count of evicted samples.
     first: u32,
     series: BTreeMap<Series, Changes>,
 }
 
 impl History {
-    /// Takes in what there was at `at`.
+    /// Records the values sampled at time `at`, and evicts the oldest sample if the history is
+    /// full.
     pub(super) fn take(&mut self, at: WallMs, sample: Vec<Found>) {
         if self.times.len() == SAMPLES_MAX {
             self.times.pop_front();
@@ -96,8 +94,8 @@ impl History {
         }
     }
 
-    /// The series that `selectors` name, with what is kept of them since `since`; `now` is how they
-    /// stand.
+    /// Returns the series that match `selectors` (all, if it is empty) with their history since
+    /// `since`. `now` supplies the current values.
     pub(super) fn tell(&self, now: Vec<Found>, selectors: &[Selector], since: WallMs) -> Vec<Told> {
         let known = self.series.iter().map(|(series, changes)| {
             let last = changes.iter().rev().find(|(_, value)| !value.is_nan());
@@ -117,7 +115,7 @@ impl History {
         told.collect()
     }
 
-    /// One value for each sample since `since` at which the series was there.
+    /// Returns the time and value of each sample since `since` at which the series existed.
     fn past(&self, series: &Series, since: WallMs) -> Vec<(u64, f64)> {
         let mut changes = self.series.get(series).into_iter().flatten().copied().peekable();
         let (mut value, mut past) = (f64::NAN, Vec::new());
@@ -134,13 +132,14 @@ impl History {
 }
 
 impl Found {
-    /// Begins a series, or begins it again.
+    /// Records the first value of a new or resumed series. Per-topic series are skipped while they
+    /// are 0.
     fn begin(&self, changes: &mut Changes, number: u32) {
         let is_quiet = self.value == 0.0 && self.series.labels.iter().any(|(of, _)| *of == "topic");
         if is_quiet {
             return;
         }
-        // What is new was nothing before: else its first messages would be in no difference.
+        // Give a new series a preceding zero, so that its first counts appear in a rate.
         if !self.is_back && number > 0 {
             changes.pop_back_if(|(since, _)| *since == number - 1);
             changes.push_back((number - 1, 0.0));
@@ -149,12 +148,12 @@ impl Found {
     }
 }
 
-/// The metrics that are kept.
+/// Returns the metrics for which history is kept.
 fn kept() -> impl Iterator<Item = &'static Metric> {
     METRICS.iter().filter(|metric| KEPT.contains(&metric.name))
 }
 
-/// What a scrape says of them.
+/// Extracts from a scrape the current values of the metrics for which history is kept.
 pub(super) fn sample(scrape: &Scrape) -> Vec<Found> {
     let of_rows = |metric: &'static Metric, rows: &[Row], value: &dyn Fn(&Row) -> f64| {
         let found = rows.iter().map(|row| Found {
@@ -229,7 +228,7 @@ mod tests {
         let all = [(10, 0.0), (20, 5.0), (30, 5.0), (50, 0.0), (60, 2.0)];
         assert_eq!(values(&history, "/n/a"), all);
         assert_eq!(history.past(&series("/n/a"), WallMs(30)), all[2..]);
-        // One that was shown before, was not for an hour and is again has not done it all just now.
+        // A resumed series gets no preceding zero, because its counts are not recent.
         let back = Found { is_back: true, ..found("/n/b", 900.0) };
         history.take(WallMs(70), vec![back]);
         assert_eq!(values(&history, "/n/b"), [(70, 900.0)]);

@@ -1,17 +1,15 @@
-//! The one list of metrics: names, types, labels, help, and where each value comes from.
+//! Defines every metric: name, type, labels, help text and the source of its value. The scrape, the
+//! reference page and the golden file are generated from this list. Metrics shared with the
+//! upstream Danube project keep their name, type and labels.
 //!
-//! The scrape, the reference page and the golden file are made from it. Names that the existing
-//! product has keep their name, type and labels.
-//!
-//! Law: a metric that is not in this list is not shown, and one that is has a value from the first
-//! scrape on, apart from the parts of a counter that name an error which has not happened, and from what is
-//! about a certificate where there is none.
+//! Every listed metric has a value from the first scrape on, except series for errors that have not
+//! occurred and certificate expiry without TLS.
 
 use super::figures::{Figures, Sample};
 use super::numbers::Classes;
 use danube_core::FaultKind;
 
-/// What a metric is.
+/// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Counter,
@@ -29,10 +27,10 @@ impl Kind {
     }
 }
 
-/// One metric.
+/// The definition of one exported metric.
 #[derive(Debug)]
 pub(super) struct Metric {
-    /// As Prometheus stores it; counters end with `_total`.
+    /// The metric name as Prometheus stores it; counters end with `_total`.
     pub(super) name: &'static str,
     pub(super) kind: Kind,
     pub(super) labels: &'static [&'static str],
@@ -41,27 +39,27 @@ pub(super) struct Metric {
 }
 
 impl Metric {
-    /// The word for what it is.
+    /// Returns the name of the metric's Prometheus type.
     pub(super) fn kind(&self) -> &'static str {
         self.kind.as_str()
     }
 }
 
-/// Labels of a part, beside those that name the topic or subscription.
+/// Fixed labels of one series of a counter, in addition to the topic and subscription labels.
 pub(super) type PartLabels = &'static [(&'static str, &'static str)];
 
-/// Where the values of a metric come from. Numbers are places in a block.
+/// The source from which a scrape reads a metric's values.
 #[derive(Debug)]
 pub(super) enum Source {
-    /// Calls answered, which are counted by themselves.
+    /// The counter of completed RPCs, by service, method and result.
     Calls,
-    /// The broker as a whole.
+    /// A function of the broker-wide statistics.
     Broker(fn(&Figures) -> Vec<Sample>),
-    /// One counter of all topics together.
+    /// A counter summed over all topics.
     Sum(TopicCounter),
-    /// One counter of all subscriptions together.
+    /// A counter summed over all subscriptions.
     SubscriptionSum(SubscriptionCounter),
-    /// One gauge of all subscriptions together.
+    /// A gauge summed over all subscriptions.
     SubscriptionTotal(SubscriptionGauge),
     TopicCounters(&'static [(PartLabels, TopicCounter)]),
     TopicGauge(TopicGauge),
@@ -71,7 +69,7 @@ pub(super) enum Source {
     SubscriptionHistogram(SubscriptionHistogram),
 }
 
-/// Numbers a closed list of places in a block.
+/// Defines an enum whose variants index the values of a metric block, and its variant count `LEN`.
 macro_rules! places {
     ($(#[$doc:meta])* $name:ident { $($place:ident,)+ }) => {
         $(#[$doc])*
@@ -85,7 +83,7 @@ macro_rules! places {
 }
 
 places! {
-    /// What is counted of a topic.
+    /// Indices of the per-topic counters.
     TopicCounter {
         RefusedRetry,
         RefusedExhausted,
@@ -106,7 +104,7 @@ places! {
         UnknownSubject,
         SchemaUnusable,
         HeartbeatPolls,
-        // What each message counts lies together.
+        // The counters updated for every message are adjacent, for cache locality.
         NotifierPolls,
         MessagesIn,
         BytesIn,
@@ -116,15 +114,15 @@ places! {
     }
 }
 places! {
-    /// How a topic stands.
+    /// Indices of the per-topic gauges.
     TopicGauge { Producers, Consumers, Subscriptions, DeadLetters, }
 }
 places! {
-    /// What is measured of a topic's publishes.
+    /// Indices of the per-topic histograms.
     TopicHistogram { SendLatency, MessageSize, }
 }
 places! {
-    /// What is counted of a subscription.
+    /// Indices of the per-subscription counters.
     SubscriptionCounter {
         MessagesOut,
         BytesOut,
@@ -143,16 +141,16 @@ places! {
     }
 }
 places! {
-    /// How a subscription stands.
+    /// Indices of the per-subscription gauges.
     SubscriptionGauge { ActiveConsumers, Lag, InFlight, PendingRedelivery, TerminalBlocked, OldestAt, }
 }
 places! {
-    /// What is measured of a subscription's deliveries.
+    /// Indices of the per-subscription histograms.
     SubscriptionHistogram { PublishToDeliver, }
 }
 
 impl TopicCounter {
-    /// Publishes that were refused with a fault of `kind`.
+    /// Returns the counter of publishes rejected with an error of `kind`.
     pub(super) fn refused(kind: FaultKind) -> TopicCounter {
         match kind {
             FaultKind::Retry => TopicCounter::RefusedRetry,
@@ -169,7 +167,7 @@ impl TopicCounter {
     }
 }
 
-/// Latencies are counted in microseconds and shown in milliseconds.
+/// Buckets for publish latency, recorded in microseconds and exported in milliseconds.
 pub(super) static SEND_LATENCY: Classes = Classes {
     bounds: &[
         100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000,
@@ -181,15 +179,15 @@ pub(super) static MESSAGE_SIZE: Classes = Classes {
     bounds: &[64, 256, 1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20],
     per_shown: 1.0,
 };
-/// Message times are whole milliseconds, shown in seconds.
+/// Buckets for the time from publish to delivery, recorded in milliseconds and exported in seconds.
 pub(super) static PUBLISH_TO_DELIVER: Classes = Classes {
     bounds: &[1, 5, 10, 25, 50, 100, 250, 1_000, 5_000, 30_000, 300_000, 3_600_000],
     per_shown: 1_000.0,
 };
 
-/// The numbers of a topic's histograms, by place.
+/// Buckets of each per-topic histogram, indexed by [`TopicHistogram`].
 pub(super) static TOPIC_CLASSES: [&Classes; TopicHistogram::LEN] = [&SEND_LATENCY, &MESSAGE_SIZE];
-/// The same of a subscription.
+/// Buckets of each per-subscription histogram, indexed by [`SubscriptionHistogram`].
 pub(super) static SUBSCRIPTION_CLASSES: [&Classes; SubscriptionHistogram::LEN] =
     [&PUBLISH_TO_DELIVER];
 
@@ -207,7 +205,7 @@ macro_rules! metric {
     };
 }
 
-/// A refused publish, by the code that its producer got.
+/// Builds the series of the publish counter: one for success and one per gRPC error code.
 macro_rules! refused {
     ($($code:literal $counter:ident,)+) => {
         &[
@@ -219,7 +217,7 @@ macro_rules! refused {
 
 use Source::{Broker, Calls, Sum};
 
-/// All metrics, in the order in which they are shown.
+/// All metrics, in export order.
 pub(super) static METRICS: &[Metric] = &[
     // The broker.
     metric!(Gauge "danube_build_info" ["version"] "1; the version is a label" Broker(Figures::build)),
@@ -328,7 +326,8 @@ pub(super) static METRICS: &[Metric] = &[
     metric!(Gauge "process_start_time_seconds" [] "When the broker started, in seconds since 1970" Broker(Figures::start_time)),
 ];
 
-/// Those of which the broker keeps an hour. Each is a number by itself: no histogram, and no parts.
+/// Metrics for which the broker keeps an hour of history. Each must be a gauge or a single counter,
+/// not a histogram.
 pub(super) const KEPT: &[&str] = &[
     "danube_broker_messages_in_total",
     "danube_broker_messages_out_total",

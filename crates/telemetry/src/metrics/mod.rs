@@ -46,7 +46,7 @@ use shelf::{Gauges, Names, Ranking, Shelf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Labels of a call's metrics.
+/// Labels of the RPC counter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CallLabels {
     service: &'static str,
@@ -54,17 +54,17 @@ struct CallLabels {
     result: &'static str,
 }
 
-/// The page `docs/reference/metrics.md`, made from the list of metrics.
+/// Generates the page `docs/reference/metrics.md` from the metric definitions.
 pub fn metrics_page() -> String {
     reference::page()
 }
 
-/// Name, type and labels of each metric, one per line.
+/// Returns the name, type and labels of each metric, one metric per line.
 pub fn metrics_contract() -> String {
     reference::contract()
 }
 
-/// Everything one broker counts.
+/// All metrics of one broker.
 pub struct Metrics {
     calls: Family<CallLabels, Counter>,
     topics: Arc<Shelf>,
@@ -83,7 +83,8 @@ static SUBSCRIPTION: Layout = Layout {
     histograms: &SUBSCRIPTION_CLASSES,
 };
 
-/// What is stored of the oldest message is when it was published; its age is shown, in seconds.
+/// Converts a stored subscription gauge to its exported value. The publish time of the oldest
+/// unacknowledged message becomes an age in seconds.
 fn show_subscription_gauge(place: usize, stored: u64, wall_ms: u64) -> f64 {
     if place == SubscriptionGauge::OldestAt as usize && stored > 0 {
         return wall_ms.saturating_sub(stored) as f64 / 1_000.0;
@@ -124,12 +125,12 @@ impl Metrics {
         }
     }
 
-    /// Counts one answered call.
+    /// Counts one completed RPC.
     pub fn call(&self, service: &'static str, method: &'static str, result: &'static str) {
         self.calls.get_or_create(&CallLabels { service, method, result }).inc();
     }
 
-    /// The numbers of a topic that is loaded now.
+    /// Registers the metrics of a newly loaded topic. Dropping the last handle unregisters them.
     pub fn topic(&self, name: &TopicName) -> Arc<TopicMetrics> {
         self.loads.add(1);
         let names = vec![name.to_string()];
@@ -141,7 +142,7 @@ impl Metrics {
         })
     }
 
-    /// The numbers of a subscription that is loaded now.
+    /// Registers the metrics of a newly loaded subscription. Dropping the handle unregisters them.
     pub fn subscription(
         &self,
         topic: &TopicName,
@@ -155,7 +156,7 @@ impl Metrics {
         }
     }
 
-    /// Everything as it stands; `now` is on the broker's own clock.
+    /// Takes a snapshot of all metrics. `now` is the elapsed time on the broker's monotonic clock.
     fn scrape(&self, figures: Figures, now: Duration, wall: WallMs) -> Scrape {
         Scrape {
             calls: self.calls.clone(),
@@ -167,19 +168,19 @@ impl Metrics {
         }
     }
 
-    /// Everything as OpenMetrics text.
+    /// Renders all metrics as OpenMetrics text.
     pub fn render(&self, figures: Figures, now: Duration, wall: WallMs) -> String {
         self.scrape(figures, now, wall).text()
     }
 
-    /// Takes a sample for the last hour.
+    /// Adds a sample to the one-hour metric history.
     pub fn keep(&self, figures: Figures, now: Duration, wall: WallMs) {
         let sample = history::sample(&self.scrape(figures, now, wall));
         self.history.lock().take(wall, sample);
     }
 
-    /// The series that `selectors` name, or all that have a past, as they stand and as they were
-    /// since `since`.
+    /// Returns the current value and the history since `since` of each series that matches
+    /// `selectors`. An empty list selects all metrics for which history is kept.
     pub fn tell(
         &self,
         (figures, now, wall): (Figures, Duration, WallMs),
@@ -191,7 +192,7 @@ impl Metrics {
     }
 }
 
-/// The numbers of one topic.
+/// The metrics of one loaded topic.
 pub struct TopicMetrics {
     block: Block,
     names: Names,
@@ -219,12 +220,12 @@ impl TopicMetrics {
         self.block.observe(place as usize, value, times, Number::add);
     }
 
-    /// What a message touches.
+    /// Returns the cache lines written when a message is counted, for prefetching.
     pub fn lines(&self) -> [Lines; 2] {
         [Lines::of(&self.block), self.block.lines(TopicCounter::NotifierPolls as usize)]
     }
 
-    /// What a turn of the actor touches.
+    /// Returns the cache lines written in each iteration of the topic's actor, for prefetching.
     pub fn lines_of_turn(&self) -> [Lines; 2] {
         [
             Lines::of(&self.block),
@@ -232,13 +233,13 @@ impl TopicMetrics {
         ]
     }
 
-    /// Counts messages that were stored together and answered together.
+    /// Counts a batch of messages that was stored and acknowledged to its producer.
     pub fn published(&self, count: usize, bytes: usize, latency: Duration) {
         self.stored(count, bytes, latency);
         self.count(TopicCounter::Sent, count as u64);
     }
 
-    /// Counts messages that were stored and that nobody published.
+    /// Counts stored messages without counting a producer send, as for dead-letter copies.
     pub fn stored(&self, count: usize, bytes: usize, latency: Duration) {
         let (count, bytes) = (count as u64, bytes as u64);
         self.count(TopicCounter::MessagesIn, count);
@@ -247,18 +248,18 @@ impl TopicMetrics {
         self.observe(TopicHistogram::MessageSize, bytes / count.max(1), count);
     }
 
-    /// Counts what of that went to the log.
+    /// Counts messages appended to the local log.
     pub fn appended(&self, count: usize, bytes: usize) {
         self.count(TopicCounter::Appends, count as u64);
         self.count(TopicCounter::AppendBytes, bytes as u64);
     }
 
-    /// Counts messages that their producer was refused.
+    /// Counts messages whose publish was rejected with an error of `kind`.
     pub fn refused(&self, kind: FaultKind, count: u64) {
         self.count(TopicCounter::refused(kind), count);
     }
 
-    /// Counts a message that is held against its topic's schema.
+    /// Counts a message that was validated against its topic's schema.
     pub fn checked(&self, policy: ValidationPolicy) {
         let counter = match policy {
             ValidationPolicy::Enforce => TopicCounter::CheckedEnforce,
@@ -267,7 +268,7 @@ impl TopicMetrics {
         self.count(counter, 1);
     }
 
-    /// Counts a message that does not fit it.
+    /// Counts a message that failed schema validation.
     pub fn misfit(&self, misfit: MisfitKind) {
         let counter = match misfit {
             MisfitKind::MissingSchemaId => TopicCounter::MissingSchemaId,
@@ -280,7 +281,8 @@ impl TopicMetrics {
         self.count(counter, 1);
     }
 
-    /// Counts a turn of the topic's actor. Nobody else calls this.
+    /// Counts one iteration of the topic's actor. Only that actor may call this, because the
+    /// increment is not atomic.
     pub fn turn(&self, by_timer: bool) {
         let counter =
             if by_timer { TopicCounter::HeartbeatPolls } else { TopicCounter::NotifierPolls };
@@ -299,13 +301,13 @@ impl TopicMetrics {
         self.gauge(TopicGauge::Subscriptions, count as u64);
     }
 
-    /// How many dead letters it keeps that were not replayed.
+    /// Sets the number of retained dead letters that have not been replayed.
     pub fn dead_letters(&self, count: u64) {
         self.gauge(TopicGauge::DeadLetters, count);
     }
 }
 
-/// Why a message does not fit its topic's schema.
+/// The reason why a message failed schema validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MisfitKind {
     MissingSchemaId,
@@ -316,7 +318,8 @@ pub enum MisfitKind {
     SchemaUnusable,
 }
 
-/// The numbers of one subscription. Its topic's actor alone counts them.
+/// The metrics of one subscription. Only the topic's actor may update them, because increments are
+/// not atomic.
 pub struct SubscriptionMetrics {
     block: Block,
     names: Names,
@@ -330,7 +333,7 @@ impl Drop for SubscriptionMetrics {
 }
 
 impl SubscriptionMetrics {
-    /// What a message touches.
+    /// Returns the cache lines written when a delivery is counted, for prefetching.
     pub fn lines(&self) -> Lines {
         self.block.lines(0)
     }
@@ -347,14 +350,14 @@ impl SubscriptionMetrics {
         self.block.gauges()[gauge as usize].set(value);
     }
 
-    /// Counts messages handed to a connection together.
+    /// Counts a batch of messages passed to a consumer's connection.
     pub fn delivered(&self, count: usize, bytes: usize) {
         self.count(SubscriptionCounter::MessagesOut, count as u64);
         self.count(SubscriptionCounter::BytesOut, bytes as u64);
     }
 
-    /// Counts how long messages took that are delivered for the first time. A producer that says
-    /// no time is not counted.
+    /// Records the latency from publish to first delivery for `count` messages. Messages without a
+    /// publish time are skipped.
     pub fn took(&self, published: WallMs, now: WallMs, count: usize) {
         if published.0 > 0 {
             let ms = now.0.saturating_sub(published.0);
@@ -380,18 +383,18 @@ impl SubscriptionMetrics {
                 self.count(SubscriptionCounter::GapMessages, end.0.saturating_sub(first.0));
                 SubscriptionCounter::Gaps
             }
-            // These show in the gauges and in the log.
+            // These events are visible in the gauges and log output, and have no counter.
             Note::ConsumerGone(_) | Note::DeadLetterFailed(_) | Note::Blocked(_) => return,
         };
         self.count(counter, 1);
     }
 
-    /// It stands still though it could move.
+    /// Counts a stall: the subscription could have made progress but did not.
     pub fn stalled(&self) {
         self.count(SubscriptionCounter::Stalls, 1);
     }
 
-    /// A consumer acknowledged messages, and got more time for others.
+    /// Counts acknowledged messages and lease extensions.
     pub fn settled(&self, acked: u64, extended: u64) {
         self.count(SubscriptionCounter::Acks, acked);
         self.count(SubscriptionCounter::Extensions, extended);
@@ -401,12 +404,12 @@ impl SubscriptionMetrics {
         self.count(SubscriptionCounter::Unmatched, 1);
     }
 
-    /// Messages skipped so far because nobody's key filter takes them.
+    /// Returns the number of messages skipped because no consumer's key filter matched.
     pub fn unmatched_total(&self) -> u64 {
         self.counted(SubscriptionCounter::Unmatched)
     }
 
-    /// Messages dropped so far.
+    /// Returns the number of messages that the subscription has dropped.
     pub fn dropped_total(&self) -> u64 {
         self.counted(SubscriptionCounter::Dropped)
     }
@@ -423,7 +426,7 @@ impl SubscriptionMetrics {
         self.gauge(SubscriptionGauge::TerminalBlocked, stats.blocked);
     }
 
-    /// When the first unfinished message was published; 0 when there is none.
+    /// Sets the publish time of the oldest unacknowledged message; 0 means that there is none.
     pub fn oldest(&self, published: WallMs) {
         self.gauge(SubscriptionGauge::OldestAt, published.0);
     }
@@ -433,12 +436,13 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// What `/metrics` shows. The others are summed in one series.
+/// Cardinality limits for `/metrics`. Topics and subscriptions beyond them are summed in the
+/// `_rest` series.
 #[derive(Debug, Clone)]
 pub struct MetricsOptions {
-    /// Topics with series of their own.
+    /// Maximum number of topics with their own metric series.
     pub topics_max: u32,
-    /// Subscriptions with series of their own.
+    /// Maximum number of subscriptions with their own metric series.
     pub subscriptions_max: u32,
 }
 

@@ -1,27 +1,26 @@
-//! Live numbers and what they were at one moment.
+//! Atomic metric values, and snapshots of them.
 //!
-//! A topic or subscription has one block of them, made when it is loaded. Counting is an addition
-//! to a word of that block: no lock, no look-up, no allocation.
-//!
-//! Law: a number that only its topic's actor counts may use [`Number::add_alone`]; everything else
-//! uses [`Number::add`].
+//! Each topic or subscription gets one block of values when it is loaded, so an update needs no
+//! lock, lookup or allocation. Only a value with a single writer may use
+//! [`MetricCell::add_single_writer`]; all others must use [`MetricCell::add`].
 
 use danube_core::prefetch::Lines;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// One number.
+/// The atomic value of one counter, gauge or histogram bucket.
 #[derive(Debug, Default)]
 pub(super) struct Number(AtomicU64);
 
 impl Number {
-    /// Adds, whoever else does.
+    /// Adds `count` atomically; safe with concurrent writers.
     pub(super) fn add(&self, count: u64) {
         self.0.fetch_add(count, Relaxed);
     }
 
-    /// Adds, when nobody else does at the same time: half the cost.
+    /// Adds `count` with a plain load and store, at half the cost of an atomic add. The caller must
+    /// be the only writer.
     pub(super) fn add_alone(&self, count: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(count), Relaxed);
     }
@@ -35,23 +34,24 @@ impl Number {
     }
 }
 
-/// How the values of a histogram are classed and shown.
+/// The bucket bounds and export unit of a histogram.
 #[derive(Debug)]
 pub(super) struct Classes {
-    /// Upper bounds in the unit that is counted in; what is larger goes into one class more.
+    /// Inclusive upper bounds in the recorded unit. Larger values go into an extra overflow bucket.
     pub(super) bounds: &'static [u64],
-    /// So many of that unit are one of the unit that is shown.
+    /// Recorded units per exported unit, such as 1000 for microseconds exported as milliseconds.
     pub(super) per_shown: f64,
 }
 
 impl Classes {
-    /// Numbers of a histogram: its classes, then the sum.
+    /// Returns the number of cells in the histogram: one per bound, the overflow bucket and the
+    /// sum.
     fn len(&self) -> usize {
         self.bounds.len() + 2
     }
 }
 
-/// What a block has, in this order.
+/// The layout of a metric block: gauges first, then counters, then histograms.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) gauges: usize,
@@ -59,8 +59,8 @@ pub(super) struct Layout {
     pub(super) histograms: &'static [&'static Classes],
 }
 
-/// The live numbers of one topic or subscription, side by side: with many topics each further place in memory is a wait. A
-/// clone is the same block.
+/// The metric values of one topic or subscription, stored contiguously to reduce cache misses.
+/// Clones share the same values.
 #[derive(Debug, Clone)]
 pub(super) struct Block {
     layout: &'static Layout,
@@ -92,19 +92,20 @@ impl Block {
         &self.numbers[gauges + counters + before..][..histograms[place].len()]
     }
 
-    /// Where its counters from `first` on are, and its histograms.
+    /// Returns the cache lines that hold the histograms and the counters from index `first` on.
     pub(super) fn lines(&self, first: usize) -> Lines {
         Lines::of(&self.numbers[self.layout.gauges + first..])
     }
 
-    /// Counts `value` so many times in a histogram, by one of the two ways to `add`.
+    /// Records `times` observations of `value` in a histogram. `add` selects the atomic or the
+    /// single-writer increment.
     pub(super) fn observe(&self, place: usize, value: u64, times: u64, add: fn(&Number, u64)) {
         let (bounds, numbers) = (self.layout.histograms[place].bounds, self.histogram(place));
         add(&numbers[bounds.partition_point(|bound| *bound < value)], times);
         add(&numbers[bounds.len() + 1], value.saturating_mul(times));
     }
 
-    /// What it has counted so far.
+    /// Returns a snapshot of the counters and histograms.
     pub(super) fn counted(&self) -> Counted {
         let read = |numbers: &[Number]| numbers.iter().map(Number::get).collect();
         let histograms = (0..self.layout.histograms.len()).map(|place| read(self.histogram(place)));
@@ -112,16 +113,16 @@ impl Block {
     }
 }
 
-/// What was counted up to one moment. Two of them can be added and taken from one another.
+/// A snapshot of counters and histograms. Snapshots can be added and subtracted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Counted {
     pub(super) counters: Vec<u64>,
-    /// By class, then the sum.
+    /// For each histogram, the bucket counts followed by the sum.
     pub(super) histograms: Vec<Vec<u64>>,
 }
 
 impl Counted {
-    /// Adds `other`, which may have more kinds of numbers than this has met so far.
+    /// Adds `other` element by element, growing this snapshot if `other` has more values.
     pub(super) fn add(&mut self, other: &Counted) {
         add(&mut self.counters, &other.counters);
         self.histograms.resize_with(self.histograms.len().max(other.histograms.len()), Vec::new);
@@ -130,7 +131,7 @@ impl Counted {
         }
     }
 
-    /// This without `other`.
+    /// Returns this snapshot minus `other`, saturating at zero.
     pub(super) fn without(&self, other: &Counted) -> Counted {
         let empty = Vec::new();
         let histograms = self.histograms.iter().enumerate();

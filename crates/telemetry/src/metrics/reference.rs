@@ -1,11 +1,9 @@
-//! The list of metrics as a page for people and as lines for tests.
-//!
-//! Law: both are made from the list and from nothing else, so that neither can be out of date.
+//! Generates the metrics reference page and the golden file from the metric definitions.
 
 use super::list::{KEPT, METRICS};
 use std::fmt::Write as _;
 
-/// One line per metric: its name, its type and its labels.
+/// Returns one line per metric with its name, type and labels.
 pub(super) fn contract() -> String {
     let line = |metric: &super::list::Metric| {
         format!("{} {} {}", metric.name, metric.kind.as_str(), metric.labels.join(","))
@@ -51,7 +49,7 @@ commit serves all topics; `danube_wal_reads_total` takes the place of `danube_wa
 since readers are not made but asked.
 ";
 
-/// The page `docs/reference/metrics.md`.
+/// Generates the page `docs/reference/metrics.md`.
 pub(super) fn page() -> String {
     let mut page = HEAD.to_owned();
     page.push_str("## All of them\n\n| name | type | labels | meaning |\n|---|---|---|---|\n");

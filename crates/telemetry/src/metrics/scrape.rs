@@ -1,6 +1,5 @@
-//! One scrape as text: rows and figures, laid out along the list of metrics.
-//!
-//! Law: the list alone says what is shown; escaping and layout are the library's.
+//! Encodes a scrape as OpenMetrics text, in the order of the metric definitions.
+//! `prometheus_client` does the escaping and formatting.
 
 use super::CallLabels;
 use super::figures::{Figures, Sample, Value};
@@ -16,23 +15,23 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use std::fmt;
 
-/// Everything that one scrape shows.
+/// A snapshot of all metric values for one scrape.
 #[derive(Debug)]
 pub(super) struct Scrape {
     pub(super) calls: Family<CallLabels, Counter>,
     pub(super) figures: Figures,
     pub(super) topics: Vec<Row>,
     pub(super) subscriptions: Vec<Row>,
-    /// Counters of all topics together, by place.
+    /// Counters summed over all topics, by counter index.
     pub(super) topic_sums: Vec<u64>,
-    /// The same of all subscriptions.
+    /// Counters summed over all subscriptions, by counter index.
     pub(super) subscription_sums: Vec<u64>,
 }
 
 type Labels<'a> = Vec<(&'a str, &'a str)>;
 
 impl Scrape {
-    /// As OpenMetrics text.
+    /// Encodes the scrape as OpenMetrics text.
     pub(super) fn text(self) -> String {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
@@ -41,7 +40,7 @@ impl Scrape {
         text
     }
 
-    /// What there is to say of the broker as a whole.
+    /// Returns the samples of a broker-wide metric, or none for any other kind of `source`.
     pub(super) fn of_broker(&self, source: &Source) -> Vec<Sample> {
         let sum = |sums: &[u64], place: usize| sums.get(place).copied().unwrap_or(0);
         let value = match source {
@@ -99,7 +98,7 @@ impl Collector for Scrape {
                 Kind::Gauge => MetricType::Gauge,
                 Kind::Histogram => MetricType::Histogram,
             };
-            // The library puts the ending behind the name of a counter.
+            // `prometheus_client` appends `_total` to counter names itself.
             let name = metric.name.strip_suffix("_total").unwrap_or(metric.name);
             let to = encoder.encode_descriptor(name, metric.help, None, kind)?;
             self.encode_metric(metric, to)
@@ -107,7 +106,7 @@ impl Collector for Scrape {
     }
 }
 
-/// A row's labels, and those of one part of it.
+/// Returns the topic and subscription labels of `row`, followed by the fixed labels in `part`.
 fn labels<'a>(metric: &Metric, row: &'a Row, part: PartLabels) -> Labels<'a> {
     let names = metric.labels.iter().copied().zip(row.names.iter().map(String::as_str));
     names.chain(part.iter().copied()).collect()
@@ -122,7 +121,7 @@ fn counters(
     for row in rows {
         for (part, counter) in parts.clone() {
             let value = row.counted.counters.get(counter).copied().unwrap_or(0);
-            // Errors that never happened would be most of the series.
+            // Omit errors that never occurred; they would make up most of the series.
             if value == 0 && !part.is_empty() && part != parts.clone().next().unwrap_or_default().0
             {
                 continue;
@@ -141,7 +140,7 @@ fn gauges(metric: &Metric, to: &mut MetricEncoder<'_>, rows: &[Row], place: usiz
     })
 }
 
-/// A gauge; whole numbers are written without a fraction.
+/// Encodes a gauge, writing whole numbers without a fraction.
 fn number(to: &mut MetricEncoder<'_>, value: f64) -> fmt::Result {
     if value.fract() == 0.0 && value.abs() < 9e15 {
         return to.encode_gauge(&(value as i64));
@@ -171,7 +170,7 @@ fn classed(to: &mut MetricEncoder<'_>, buckets: &[(f64, u64)], sum: f64) -> fmt:
     to.encode_histogram::<NoLabelSet>(sum, count, buckets, None)
 }
 
-/// A figure of the whole broker.
+/// Encodes one sample of a broker-wide metric.
 fn whole(metric: &Metric, to: &mut MetricEncoder<'_>, sample: &Sample) -> fmt::Result {
     let mut to = to.encode_family(&sample.labels)?;
     match (&sample.value, metric.kind) {

@@ -1,13 +1,10 @@
-//! Which of the kept series somebody wants, in the words of Prometheus: `name`, or
-//! `name{label="value"}`.
-//!
-//! Law: pure; a metric or label that is not there is refused with those that are.
+//! Selects series of the metric history with Prometheus syntax: `name` or `name{label="value"}`.
 
 use super::history::Series;
 use super::list::{KEPT, METRICS};
 use danube_core::{Fault, TopicName};
 
-/// A metric, and labels that its series must have.
+/// A metric name and the label values that a matching series must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selector {
     name: &'static str,
@@ -15,10 +12,11 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Reads one.
+    /// Parses a selector of the form `name` or `name{label="value"}`.
     ///
     /// # Errors
-    /// `Invalid`, saying what there is.
+    /// Returns `Invalid` for bad syntax, a metric without history or an unknown label. The message
+    /// lists the valid choices.
     pub fn parse(text: &str) -> Result<Selector, Fault> {
         let invalid = |why: String| {
             Fault::invalid(format!("cannot show the metric `{}`: {why}", text.escape_debug()))
@@ -53,7 +51,8 @@ impl Selector {
         Ok(Selector { name: metric.name, labels: labels.collect::<Result<_, _>>()? })
     }
 
-    /// Whether it names this series. A partitioned topic stands for its partitions.
+    /// Returns whether `series` matches. The name of a partitioned topic matches all its
+    /// partitions.
     pub(super) fn takes(&self, series: &Series) -> bool {
         let has = |(label, wanted): &(&str, String)| {
             let mut values = series.labels.iter().filter(|(known, _)| known == label);
@@ -65,7 +64,7 @@ impl Selector {
     }
 }
 
-/// The topic that `name` is a partition of.
+/// Returns the name of the partitioned topic if `name` is one of its partitions.
 fn base(name: &str) -> Option<String> {
     let (base, _) = TopicName::parse(name).ok()?.partition()?;
     Some(base.to_string())

@@ -1,8 +1,7 @@
-//! All blocks of one sort, topics' or subscriptions', and what a scrape makes of them: a row for
-//! each that has series of its own, and one row for the others together.
+//! A registry of the metric blocks of all topics, or of all subscriptions. A scrape gets one row
+//! per block that has its own series, and one `_rest` row for the others.
 //!
-//! Counting does not come here. Law: the lock is held for loading, unloading and a scrape, and
-//! never while a message waits.
+//! The registry's lock is taken only to load, unload and scrape, never to count a message.
 
 use super::chosen::{Standing, choose};
 use super::numbers::{Block, Counted, Layout};
@@ -10,36 +9,37 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Stands in the place of the name in the row of those without series of their own. No topic or
-/// subscription has it: the names of topics begin with a slash.
+/// Label value of the row that sums all entries without their own series. It cannot collide with a
+/// topic name, which begins with a slash.
 pub(super) const REST: &str = "_rest";
 
-/// The values of a row's labels.
+/// The label values that identify a row: the topic and, if applicable, the subscription.
 pub(super) type Names = Vec<String>;
 
-/// How gauges are shown, and those of several summed up.
+/// Rules for exporting gauges and for aggregating them in the `_rest` row.
 pub(super) struct Gauges {
-    /// From the stored to the shown value, given the wall clock in milliseconds.
+    /// Computes a gauge's exported value from its index, its stored value and the wall-clock time
+    /// in milliseconds.
     pub(super) show: fn(usize, u64, u64) -> f64,
-    /// Whether the largest of several is shown rather than their sum.
+    /// Whether the gauge at an index is aggregated by maximum rather than by sum.
     pub(super) is_max: fn(usize) -> bool,
 }
 
-/// What decides whether a block has series of its own.
+/// The values by which metric blocks are ranked to decide which get their own series.
 pub(super) struct Ranking {
-    /// Its counter of traffic.
+    /// Index of the counter that measures traffic.
     pub(super) traffic: usize,
-    /// A gauge above 0 means that somebody should look at it.
+    /// Index of a gauge that, when above 0, gives the block priority regardless of traffic.
     pub(super) trouble: Option<usize>,
 }
 
-/// One row of a scrape.
+/// The scraped values of one topic or subscription, or of the `_rest` aggregate.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) names: Names,
     pub(super) counted: Counted,
     pub(super) gauges: Vec<f64>,
-    /// Its series were there before, and then for some time not: what they have is not new.
+    /// Whether the row's series resume after a gap, so that their values include older counts.
     pub(super) is_back: bool,
 }
 
@@ -51,19 +51,19 @@ struct Entry {
 #[derive(Default)]
 struct Entries {
     by_name: BTreeMap<Names, Entry>,
-    /// What those that are gone have counted in the row of the rest.
+    /// Counts that unregistered blocks contributed to the `_rest` row.
     departed: Counted,
-    /// The counters of those that are gone, wherever they were shown.
+    /// Counter totals of all unregistered blocks, whichever row reported them.
     gone: Vec<u64>,
     looked_at: Option<Duration>,
-    /// Once there has been a row of the rest there always is one.
+    /// Whether a `_rest` row has been exported. From then on, every scrape includes it.
     has_rest: bool,
 }
 
-/// All blocks of one sort.
+/// The metric blocks of all loaded topics, or of all loaded subscriptions.
 pub(super) struct Shelf {
     own_max: usize,
-    /// How many labels name a block.
+    /// Number of labels that identify a block.
     names: usize,
     layout: &'static Layout,
     ranking: Ranking,
@@ -82,7 +82,7 @@ impl Shelf {
         Shelf { own_max, names, layout, ranking, gauges, entries: Mutex::default() }
     }
 
-    /// A new block under this name; one that was there goes.
+    /// Registers a new metric block under `names`, replacing any existing one.
     pub(super) fn add(&self, names: Names) -> Block {
         let block = Block::new(self.layout);
         let entry = Entry { block: block.clone(), standing: Standing::default() };
@@ -93,7 +93,7 @@ impl Shelf {
         block
     }
 
-    /// Lets a block go, unless another has taken its place.
+    /// Unregisters `block`, unless a newer block has already replaced it.
     pub(super) fn remove(&self, names: &Names, block: &Block) {
         let mut entries = self.entries.lock();
         let is_there = |entry: &Entry| entry.block.is(block);
@@ -104,7 +104,7 @@ impl Shelf {
         }
     }
 
-    /// The counters of all blocks that ever were, together.
+    /// Returns each counter summed over all blocks, including unregistered ones.
     pub(super) fn sums(&self) -> Vec<u64> {
         let entries = self.entries.lock();
         let mut sum = entries.gone.clone();
@@ -117,7 +117,8 @@ impl Shelf {
         sum
     }
 
-    /// The rows at `now`, when the wall clock shows `wall_ms`.
+    /// Updates the ranking and returns the rows of a scrape. `now` is monotonic time and `wall_ms`
+    /// is wall-clock time.
     pub(super) fn rows(&self, now: Duration, wall_ms: u64) -> Vec<Row> {
         let mut entries = self.entries.lock();
         let passed = now.saturating_sub(entries.looked_at.unwrap_or(now));
@@ -169,7 +170,7 @@ impl Entries {
     }
 }
 
-/// Those without series of their own, summed up.
+/// Accumulates the `_rest` row from the blocks that have no series of their own.
 #[derive(Default)]
 struct Rest {
     counted: Counted,

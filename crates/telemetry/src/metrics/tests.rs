@@ -1,11 +1,11 @@
-//! What a scrape looks like, and how large it can become.
+//! Tests of the content and maximum size of a metrics scrape.
 
 use super::*;
 use expect_test::expect_file;
 use std::collections::BTreeSet;
 
-/// Samples and bytes of one scrape that are never exceeded with the default bounds. The page
-/// `docs/reference/metrics.md` promises the first.
+/// Maximum number of series in a scrape with the default limits, as documented in
+/// `docs/reference/metrics.md`.
 const SERIES_MAX: usize = 13_000;
 const BYTES_MAX: usize = 2_000_000;
 
@@ -115,7 +115,7 @@ fn ages_and_latencies_are_in_the_units_that_their_names_say() {
 fn twenty_thousand_topics_do_not_explode_the_scrape() {
     let metrics = Metrics::new(&MetricsOptions::default());
     let mut kept = Vec::new();
-    // Names as long as people make them, every error, every policy.
+    // Use realistically long names and several kinds of error.
     let long = "a-name-of-some-length-as-tenants-and-agents-have-them";
     for index in 0..20_000_u64 {
         let name = topic(&format!("/default/{long}-{index}"));
@@ -179,7 +179,7 @@ fn a_topic_that_is_loaded_again_takes_the_place_of_its_former_self() {
     before.published(3, 3, Duration::ZERO);
     let after = metrics.topic(&topic("/default/a"));
     after.published(1, 1, Duration::ZERO);
-    // The last handle of the former one goes late.
+    // The handle from the earlier load is dropped after the reload.
     drop(before);
     let text = render(&metrics);
     assert_eq!(value(&text, "danube_topic_messages_in_total{topic=\"/default/a\"}"), 1.0);
