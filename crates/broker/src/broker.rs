@@ -1,12 +1,12 @@
-//! A broker from start to stop.
+//! Starts and stops a broker.
 //!
-//! Order of start: listeners are bound (so that a busy port is told before anything is touched),
-//! the catalog opens, is held against the log and grants this start its incarnation, the log is
-//! recovered, then everything serves. Order of stop: topics end their streams and take nothing new,
-//! connections drain, the log is synced, the catalog closes.
+//! Startup binds the listeners first, so that a port conflict is reported before any file changes.
+//! It then opens the catalog, checks it against the log, obtains a new incarnation, recovers the
+//! log and begins to serve. Shutdown stops the topics, drains connections, syncs the log and closes
+//! the catalog.
 //!
-//! Law: whatever was acknowledged before a stop is there after it, and a stop ends within
-//! five seconds.
+//! Invariant: every write acknowledged before a shutdown survives it, and shutdown ends within five
+//! seconds.
 
 use crate::cluster;
 use crate::error::STOP_TIMEOUT;
@@ -38,9 +38,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Pause between the end of all streams and the end of the connections. An official consumer opens
-/// its stream again at once; met by the end of the connection, it would get CANCELLED from its own
-/// library and give up for good, while it outlasts the "unavailable" that it gets in this time.
+/// Delay at shutdown between ending the streams and closing the connections. A consumer of the
+/// upstream client libraries reopens its stream at once. During this delay it gets `UNAVAILABLE`,
+/// which it retries; a closing connection would give it `CANCELLED`, which it treats as fatal.
 const REOPEN_PAUSE: Duration = Duration::from_millis(250);
 /// How long connections may take to drain when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,10 +54,11 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts a broker; it serves when this returns. `progress` hears of long work in words.
+    /// Starts a broker and returns once it is serving. `progress` receives status messages during
+    /// slow steps such as log recovery.
     ///
     /// # Errors
-    /// See [`StartError`]; nothing is left running.
+    /// See [`StartError`]. Nothing is left running after an error.
     pub async fn start(
         options: BrokerOptions,
         progress: impl FnMut(String) + Send,
@@ -65,11 +66,11 @@ impl Broker {
         Broker::start_with_pages(options, |_| axum::Router::new(), progress).await
     }
 
-    /// As [`start`](Broker::start); `pages`, made once it is known where the broker listens, are
-    /// served at the HTTP address beside its own.
+    /// Starts a broker like [`start`](Broker::start), with additional routes on the HTTP listener.
+    /// `pages` builds those routes once the listen addresses are known.
     ///
     /// # Errors
-    /// As [`start`](Broker::start).
+    /// See [`StartError`].
     pub async fn start_with_pages(
         options: BrokerOptions,
         pages: impl FnOnce(Inside) -> axum::Router + Send,
@@ -112,7 +113,8 @@ impl Broker {
         }
         let disk = Arc::new(AwayDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
         let store = open_store(&options, &log_dir, incarnation, &disk, &mut progress)?;
-        // First the log, then the catalog: a start that dies between the two is none of theirs.
+        // Record the start in the log before the catalog, so that a crash in between is not
+        // mistaken for a mismatch.
         Started { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
         meta.propose(OpenLog { incarnation }, Clock::wall()).await?;
         if options.cluster.is_none() && meta.view().level() < TASKS_LEVEL {
@@ -141,26 +143,26 @@ impl Broker {
         Ok(Broker { parts, addresses, servers, stop })
     }
 
-    /// What its parts share, for tests and benches that ask without a network.
+    /// Returns the broker's components, for tests and benchmarks that bypass the network.
     pub(crate) fn parts(&self) -> Arc<Parts> {
         Arc::clone(&self.parts)
     }
 
-    /// Where this broker listens.
+    /// Returns the addresses that this broker listens on.
     pub fn addresses(&self) -> Addresses {
         self.addresses
     }
 
-    /// Gives its topics to the other brokers of its cluster, as far as that goes within 30 seconds, and takes no new ones until
-    /// its next start. One that is alone returns at once.
+    /// Moves this broker's topics to other cluster members, waiting at most 30 seconds. The broker
+    /// accepts no new topics until it restarts. A standalone broker returns immediately.
     pub async fn hand_over(&self) {
         drain::before_stop(&self.parts.catalog).await;
     }
 
-    /// Stops within five seconds; what was acknowledged is kept.
+    /// Shuts the broker down within five seconds, preserving acknowledged writes.
     ///
     /// # Errors
-    /// [`StopError`] when something did not come to its proper end.
+    /// Returns [`StopError`] if shutdown times out or the log does not close cleanly.
     pub async fn stop(self) -> Result<(), StopError> {
         let stopped = tokio::time::timeout(STOP_TIMEOUT, self.wind_down()).await;
         stopped.unwrap_or(Err(StopError::Timeout))
@@ -206,7 +208,7 @@ fn make_dir(path: &Path) -> Result<(), StartError> {
     data_dir::prepare(path).map_err(|error| StartError::DataDir { path: path.to_owned(), error })
 }
 
-/// The address that clients are told.
+/// Returns the URL advertised to clients.
 fn broker_url(options: &BrokerOptions, bound: SocketAddr) -> String {
     let scheme = if options.security.tls.is_some() { "https" } else { "http" };
     match &options.advertised_addr {

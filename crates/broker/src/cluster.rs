@@ -13,12 +13,12 @@ use tokio::net::TcpListener;
 pub(crate) struct Membership {
     pub(crate) links: Arc<Links>,
     pub(crate) guard: PeerGuard,
-    /// The address under which the others reach this broker's Raft port.
+    /// The address at which other brokers reach this broker's Raft port.
     pub(crate) raft_address: String,
 }
 
-/// Opens the catalog as a member of a cluster. Until that is possible, `public` listeners answer
-/// with what the broker waits for.
+/// Opens the catalog as a cluster member. Until it is open, the `public` listeners respond with
+/// what the broker is waiting for.
 pub(crate) async fn join(
     options: &BrokerOptions,
     cluster: &ClusterOptions,
@@ -74,7 +74,8 @@ pub(crate) fn advertised_addresses(
     }
 }
 
-/// Where others reach `listener`: on the host that clients are told, else where it is bound.
+/// Returns the Raft address for other brokers: the advertised host with the port of `listener`, or
+/// else the bound address.
 fn raft_address(options: &BrokerOptions, listener: &TcpListener) -> Result<String, StartError> {
     let bound = listener.local_addr();
     let bound = bound.map_err(|error| StartError::Options(error.to_string()))?;

@@ -8,68 +8,68 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long a stop may take in all.
+/// Time limit for the whole shutdown of a broker.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a broker could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A port is taken or not allowed.
+    /// A listen address could not be bound, for example because the port is in use.
     #[error(
         "cannot listen on {address} (the {what} address): {error}; stop what uses it, or choose another with --{what}-addr (port 0 takes a free one)"
     )]
     Listen {
-        /// Which of the addresses: `broker`, `admin`, `http` or `raft`.
+        /// Name of the listener: `broker`, `admin`, `http` or `raft`.
         what: &'static str,
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// The data directory cannot be made or written.
+    /// The data directory cannot be created or written.
     #[error("cannot use the data directory {}: {error}; choose one that this user can write with --data-dir", path.display())]
     DataDir {
-        /// The directory.
+        /// Path of the data directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// The log's directory cannot be made.
+    /// The log directory cannot be created.
     #[error("cannot use the log directory {}: {error}; choose one that this user can write with --wal-dir (under systemd, add it to ReadWritePaths)", path.display())]
     LogDir {
-        /// The directory.
+        /// Path of the log directory.
         path: PathBuf,
-        /// The cause.
+        /// The operating system's error.
         error: std::io::Error,
     },
     /// The catalog cannot be opened.
     #[error("cannot open the catalog: {0}")]
     Catalog(#[from] MetaError),
-    /// The catalog refused what every start needs of it.
+    /// The catalog rejected a change that startup requires.
     #[error("the catalog refused to start this broker: {0}")]
     Refused(#[from] Fault),
     /// The log cannot be opened.
     #[error("cannot open the log: {0}")]
     Log(#[from] OpenError),
-    /// Log and catalog do not belong together.
+    /// The log and the catalog do not match, for example because one is an older copy.
     #[error(transparent)]
     Apart(#[from] Apart),
-    /// A setting is out of range.
+    /// A configuration setting is invalid.
     #[error("{0}")]
     Options(String),
 }
 
-/// Why a broker did not come to its proper end. What was acknowledged is safe all the same, as far
-/// as its topic's durability promises.
+/// Why a broker did not shut down cleanly. Acknowledged messages still have the durability that
+/// their topic guarantees.
 #[derive(Debug, thiserror::Error)]
 pub enum StopError {
-    /// Something took too long.
+    /// Shutdown exceeded its time limit.
     #[error("the broker did not drain within {} s", STOP_TIMEOUT.as_secs())]
     Timeout,
     /// The last sync of the log failed.
     #[error("the log did not close cleanly: {0}")]
     Log(CloseError),
-    /// A defect of ours.
+    /// The task that closes the log panicked, which indicates a bug.
     #[error("closing the log failed: {0}")]
     Panic(String),
 }

@@ -1,5 +1,5 @@
-//! The way to the broker for what runs in its own process, such as the console: the calls are those of the
-//! network, with the same rights, and the network is not there.
+//! An in-memory gRPC transport for clients in the broker's own process, such as the console. It
+//! serves the same RPCs as the network listeners, with the same authorization.
 
 use danube_broker_node::Addresses;
 use hyper_util::rt::TokioIo;
@@ -11,26 +11,27 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-/// Connections that wait to be served. There is one at a time.
+/// Capacity of the accept queue for in-process connections. Only one is in use at a time.
 const WAITING_MAX: usize = 4;
-/// Bytes on their way in one direction.
+/// Buffer size in bytes for each direction of an in-process connection.
 const PIPE_LEN: usize = 64 << 10;
 
-/// What the pages at the HTTP address are made with.
+/// Access to the broker for additional HTTP routes in the same process, such as the console.
 #[derive(Debug)]
 pub struct Inside {
-    /// Where the broker listens.
+    /// The broker's listen addresses.
     pub addresses: Addresses,
-    /// Cancelled when it begins to stop: answers without an end must end then.
+    /// Cancelled when shutdown begins. Streaming responses must end at that point.
     pub stopping: CancellationToken,
-    /// All its calls.
+    /// An in-process gRPC channel to the broker's services.
     pub channel: Channel,
 }
 
-/// Who calls from inside.
+/// The stream of incoming in-process connections.
 pub(crate) type Called = ReceiverStream<io::Result<DuplexStream>>;
 
-/// Both ends: for who calls, and for who serves.
+/// Creates an in-process gRPC channel and the stream of connections that the server accepts from
+/// it.
 pub(crate) fn pair() -> (Channel, Called) {
     let (callers, called) = mpsc::channel(WAITING_MAX);
     let connect = service_fn(move |_: Uri| {

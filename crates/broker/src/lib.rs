@@ -4,7 +4,7 @@
 //! listeners. The parts are the crates `danube-broker-*`. Their common prefix makes one log filter,
 //! such as `danube_broker=debug`, cover all of them.
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod broker;

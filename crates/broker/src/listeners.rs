@@ -11,7 +11,7 @@ pub(crate) struct Listeners {
     pub(crate) admin: Option<TcpListener>,
     pub(crate) extra_admin: Option<(TcpListener, SocketAddr)>,
     pub(crate) http: TcpListener,
-    /// For other brokers.
+    /// The Raft listener; `None` for a standalone broker.
     pub(crate) raft: Option<TcpListener>,
     pub(crate) addresses: Addresses,
 }

@@ -1,13 +1,11 @@
-//! The paths of a message through a broker without a network, for the bench `path`.
+//! Drives the publish and delivery paths of a real broker without a network, for the `path`
+//! benchmark.
 //!
-//! A real broker on a directory of its own is called as its listener would call it: the bodies of
-//! requests go in as a connection brings them, and those of responses come out as a connection would
-//! send them. What a client would do is made before a round or allocates next to nothing, so what a
-//! round allocates is the broker's. What this leaves to others: counting and clocks.
+//! Encoded request bodies go directly to the session service, and response bodies are read back.
+//! Client work is done before each round or allocates almost nothing, so the allocations in a round
+//! are the broker's.
 //!
-//! Not a part of the interface: it changes without notice.
-//!
-//! Law: what is measured is what the broker runs; nothing here is a copy of it.
+//! This module is not public API and may change without notice.
 
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
@@ -31,20 +29,20 @@ use std::time::Duration;
 use tokio::runtime::{self, Runtime};
 use tower::Service;
 
-/// Messages that one ack names.
+/// Number of messages covered by one ack.
 const ACK_LEN: u32 = 100;
-/// Rounds that are published before the first is delivered.
+/// Number of rounds published before delivery begins.
 const ROUNDS_AHEAD: u32 = 3;
-/// Bytes of credit that a consumer gives with each round: more than there are.
+/// Byte credit that a consumer grants per round; large enough never to limit delivery.
 const CREDIT_BYTES: u64 = 1 << 30;
-/// The number of the producer in its session, of the consumer, and of the one queue that it joins.
+/// Session-local IDs of the producer, the consumer and the single queue that the consumer joins.
 const PRODUCER: u32 = 1;
 const CONSUMER: u32 = 1;
 const QUEUE: u32 = 1;
-/// Long enough for any machine; reached only when something never comes.
+/// Timeout for each benchmark step; reached only if the broker hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-// Field numbers of BrokerFrame and Deliveries; the golden test of the contract pins them.
+// Protobuf field numbers of `BrokerFrame` and `Deliveries`, pinned by the protocol's golden test.
 const ACKS: u64 = 2;
 const REFUSALS: u64 = 3;
 const JOINED: u64 = 5;
@@ -53,26 +51,26 @@ const SETTLED: u64 = 7;
 const LEFT: u64 = 8;
 const MESSAGES: u64 = 4;
 
-/// What is published.
+/// The workload that a benchmark publishes.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// Messages of one batch.
+    /// Messages per batch.
     pub batch: u32,
-    /// Bytes of one payload.
+    /// Payload size in bytes.
     pub len: usize,
-    /// Messages of one round: whole batches, and whole acks.
+    /// Messages per round. Must be a multiple of the batch size and of the 100 messages per ack.
     pub messages: u32,
 }
 
-/// A path of messages, one round at a time.
+/// A benchmark scenario that runs in rounds.
 pub trait Round {
-    /// Makes what the next round takes.
+    /// Builds the input of the next round, outside the measurement.
     fn prepare(&mut self);
-    /// Runs the round.
+    /// Runs one measured round.
     fn run(&mut self);
 }
 
-/// A running broker. Everything but its log's threads runs on the thread that asks.
+/// A broker under benchmark. Everything except the log's own threads runs on the calling thread.
 pub struct Stand {
     runtime: Runtime,
     broker: Broker,
@@ -93,7 +91,8 @@ impl Stand {
     /// Stops the broker.
     ///
     /// # Panics
-    /// When its log began another file, so that there was more to measure than the paths.
+    /// Panics if the journal rotated to a new file, because that work would distort the
+    /// measurement.
     pub fn stop(self) {
         assert_eq!(self.broker.parts().store.stats().rotations, 0, "the first file holds all");
         self.runtime.block_on(self.broker.stop()).expect("stops");
@@ -104,12 +103,12 @@ impl Stand {
         self.runtime.block_on(work).expect("what is waited for comes")
     }
 
-    /// The name of a topic that is not there yet.
+    /// Returns an unused topic name.
     fn topic(&self) -> String {
         format!("/default/t{}", self.topics.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Opens a session, as a connection would.
+    /// Opens a native protocol session with `feed` as its request body.
     async fn call(&self, feed: &Feed) -> Replies {
         let request = Request::post("/danube.stream.v1.Stream/Session")
             .header("content-type", "application/grpc")
@@ -120,7 +119,7 @@ impl Stand {
     }
 }
 
-/// What a connection brings of one session.
+/// The request body of a session, to which the benchmark pushes encoded frames.
 #[derive(Clone, Default)]
 struct Feed(Arc<Mutex<Fed>>);
 
@@ -155,12 +154,12 @@ impl Stream for Feed {
     }
 }
 
-/// What a connection would send of one session: pieces of whole gRPC messages.
+/// The response body of a session. Each chunk holds whole gRPC messages.
 struct Replies(BodyDataStream);
 
 impl Replies {
-    /// Takes the next piece and shows each field of each of its frames: deliveries as many times as there are
-    /// messages, and everything else once.
+    /// Reads the next response chunk and calls `each` with the number of every field in its frames.
+    /// The deliveries field is reported once per delivered message.
     async fn next(&mut self, mut each: impl FnMut(u64)) {
         let piece = self.0.next().await.expect("goes on").expect("well");
         let mut rest = &piece[..];
@@ -181,7 +180,7 @@ impl Replies {
     }
 }
 
-/// Shows number and content of each field of a message.
+/// Calls `each` with the number and content of every field of a protobuf message.
 fn walk(mut message: &[u8], mut each: impl FnMut(u64, &[u8])) {
     while !message.is_empty() {
         let tag = varint(&mut message);
@@ -209,18 +208,18 @@ fn varint(bytes: &mut &[u8]) -> u64 {
     value
 }
 
-/// A frame as a client would put it on the wire.
+/// Encodes a client frame in its wire format.
 fn framed(batches: Vec<Batch>, rest: proto::ClientFrame) -> Bytes {
     wire::encode(&ClientFrame { batches, rest }).expect("small")
 }
 
-/// A client that publishes, with one batch under way at a time.
+/// A simulated producer with one unacknowledged batch at a time.
 struct Publisher {
     load: Load,
     messages: EncodedMessages,
     feed: Feed,
     replies: Replies,
-    /// Sequence number of the first message that no frame was made of.
+    /// Sequence number of the first message that is not yet encoded in a frame.
     next: u64,
     frames: VecDeque<Bytes>,
 }
@@ -243,7 +242,7 @@ impl Publisher {
         Publisher { load, messages, feed, replies, next: 1, frames: VecDeque::new() }
     }
 
-    /// Makes the frames of one round.
+    /// Encodes the publish frames of one round.
     fn prepare(&mut self) {
         for _ in 0..self.load.messages / self.load.batch {
             let (first_sequence, messages) = (self.next, self.messages.clone());
@@ -253,7 +252,7 @@ impl Publisher {
         }
     }
 
-    /// Publishes one of the batches that were made; whether there was one.
+    /// Publishes the next prepared batch and waits for its ack. Returns `false` if none is left.
     async fn publish(&mut self) -> bool {
         let Some(frame) = self.frames.pop_front() else { return false };
         self.feed.push(frame);
@@ -278,11 +277,11 @@ fn messages(load: &Load) -> EncodedMessages {
     EncodedMessages::new(out.freeze(), load.batch)
 }
 
-/// A client that consumes, on a subscription of its own.
+/// A simulated consumer with its own subscription.
 struct Taker {
     feed: Feed,
     replies: Replies,
-    /// Offset of the first message that no ack was made of.
+    /// Offset of the first message for which no ack frame is prepared yet.
     next: u64,
     frames: VecDeque<Bytes>,
 }
@@ -315,7 +314,7 @@ impl Taker {
         Taker { feed, replies, next: 0, frames: VecDeque::new() }
     }
 
-    /// Makes the frames of one round: credit for `messages`, then their acks.
+    /// Encodes the consumer's frames for one round: credit for `messages`, then their acks.
     fn prepare(&mut self, messages: u32) {
         let rest = proto::ClientFrame { credits: vec![room_for(messages)], ..Default::default() };
         self.frames.push_back(framed(Vec::new(), rest));
@@ -329,7 +328,7 @@ impl Taker {
         }
     }
 
-    /// Takes `messages`, and nothing else comes.
+    /// Receives deliveries and asserts that exactly `messages` arrive.
     async fn take(&mut self, messages: u32) {
         let mut seen = 0;
         while seen < messages {
@@ -338,7 +337,8 @@ impl Taker {
         assert_eq!(seen, messages, "as many as were published");
     }
 
-    /// Gives the credit of one round, takes its messages and has their acks answered.
+    /// Grants one round's credit, receives and acknowledges the messages, and waits for the broker
+    /// to confirm the acks.
     async fn take_and_ack(&mut self, messages: u32) {
         self.feed.push(self.frames.pop_front().expect("the credit was made"));
         let (mut seen, mut settled) = (0, 0);
@@ -364,14 +364,14 @@ fn room_for(messages: u32) -> proto::Credit {
     proto::Credit { consumer: CONSUMER, messages, bytes: CREDIT_BYTES }
 }
 
-/// From the bytes of a batch to its ack: a topic with a log and nobody who listens.
+/// Benchmarks publishing, from encoded batch to ack, on a reliable topic without subscriptions.
 pub struct Publishing<'a> {
     stand: &'a Stand,
     publisher: Publisher,
 }
 
 impl Publishing<'_> {
-    /// Publishes batches as `load` has them.
+    /// Opens a producer on a new topic for the workload `load`.
     pub fn new<'a>(stand: &'a Stand, load: &Load) -> Publishing<'a> {
         let reliable = proto::Delivery::Reliable;
         let publisher = stand.wait(Publisher::open(stand, &stand.topic(), reliable, load));
@@ -389,10 +389,10 @@ impl Round for Publishing<'_> {
     }
 }
 
-/// From the log's cache to the bytes of responses, with the acks of what they have.
+/// Benchmarks delivery from the log's cache to encoded responses, including ack processing.
 ///
-/// There is always more than a subscription reads ahead, so each round begins with as much of it
-/// read as it leaves behind.
+/// The backlog always exceeds a subscription's read-ahead, so each round starts and ends with the
+/// same amount prefetched.
 pub struct Delivering<'a> {
     stand: &'a Stand,
     publisher: Publisher,
@@ -400,7 +400,8 @@ pub struct Delivering<'a> {
 }
 
 impl Delivering<'_> {
-    /// Delivers batches as `load` has them to so many subscriptions.
+    /// Opens a producer and `subscriptions` consumers on a new topic, and publishes an initial
+    /// backlog.
     pub fn new<'a>(stand: &'a Stand, load: &Load, subscriptions: u32) -> Delivering<'a> {
         let reliable = proto::Delivery::Reliable;
         let (publisher, takers) = stand.wait(open(stand, reliable, load, subscriptions, 0));
@@ -432,8 +433,8 @@ impl Round for Delivering<'_> {
     }
 }
 
-/// From the bytes of a batch to those of the responses of every subscription: a topic that keeps
-/// nothing.
+/// Benchmarks fan-out on a non-reliable topic, from an encoded batch to the responses for every
+/// subscription.
 pub struct FanningOut<'a> {
     stand: &'a Stand,
     publisher: Publisher,
@@ -441,7 +442,7 @@ pub struct FanningOut<'a> {
 }
 
 impl FanningOut<'_> {
-    /// Fans batches as `load` has them out to so many subscriptions.
+    /// Opens a producer and `subscriptions` consumers on a new non-reliable topic.
     pub fn new<'a>(stand: &'a Stand, load: &Load, subscriptions: u32) -> FanningOut<'a> {
         let volatile = proto::Delivery::NonReliable;
         let opened = open(stand, volatile, load, subscriptions, u32::MAX);

@@ -1,8 +1,7 @@
-//! What a broker is started with.
+//! The configuration of a broker.
 //!
-//! Every field has a default that serves a laptop well; the binary layers file, environment and
-//! flags over them. Law: nothing here is read while the broker runs, so no two topics can see
-//! different settings.
+//! The defaults suit local development; the binary overrides them from the configuration file, the
+//! environment and flags. The options are fixed at startup, so all topics see the same settings.
 
 use danube_broker_access::{BrowserGuard, SecurityOptions};
 use danube_broker_api::ConfigFiles;
@@ -21,89 +20,94 @@ use std::sync::Arc;
 /// All settings of one broker.
 #[derive(Debug, Clone)]
 pub struct BrokerOptions {
-    /// Where everything lives: the catalog in `raft/`, the journal in `wal/`.
+    /// The data directory, with the catalog in `raft/` and the log in `wal/`.
     pub data_dir: PathBuf,
-    /// Where the journal lives instead of `<data_dir>/wal`.
+    /// Directory of the log, if not `<data_dir>/wal`.
     pub wal_dir: Option<PathBuf>,
-    /// Where clients and administrators connect (gRPC). Port 0 takes a free one.
+    /// The gRPC listen address for clients and administrators. Port 0 picks a free port.
     pub broker_addr: SocketAddr,
-    /// Where administrators connect instead. Port 0 takes a free one.
+    /// A separate gRPC listen address for administration, used instead of `broker_addr`. Port 0
+    /// picks a free port.
     pub admin_addr: Option<SocketAddr>,
     /// A second address that serves everything `broker_addr` does, for administration tools that expect
     /// port 50051. It is skipped if it is taken, or if `admin_addr` is given.
     pub extra_admin_addr: Option<SocketAddr>,
-    /// Where people and Prometheus connect (HTTP). Port 0 takes a free one.
+    /// The HTTP listen address for the console and metrics. Port 0 picks a free port.
     pub http_addr: SocketAddr,
-    /// `host:port` under which clients reach `broker_addr` from where they are; the bound address
-    /// when not given.
+    /// The `host:port` at which clients reach `broker_addr`. Defaults to the bound address.
     pub advertised_addr: Option<String>,
-    /// Where clients connect instead, `host:port`: a proxy, or a port that is published. Other brokers do not go there.
+    /// The `host:port` of a proxy or published port that clients use instead of the advertised
+    /// address. Other brokers do not use it.
     pub connect_url: Option<String>,
-    /// How it is one of a cluster; `None` for a broker that is alone.
+    /// Cluster settings; `None` for a standalone broker.
     pub cluster: Option<ClusterOptions>,
-    /// Whether the first producer of an unknown topic creates it; templates do so in any case.
+    /// Whether a producer creates a missing topic on first use. Topics that match a template are
+    /// created regardless.
     pub auto_create_topics: bool,
-    /// What topics are for of which nobody says it; `None` leaves them without an intent.
+    /// The intent for topics that are created without one; `None` leaves them without an intent.
     pub default_intent: Option<Intent>,
-    /// Namespaces made at start besides `default` and `system`.
+    /// Namespaces to create at startup, in addition to `default` and `system`.
     pub bootstrap_namespaces: Vec<String>,
-    /// How subscriptions deliver.
+    /// Settings for message delivery to subscriptions.
     pub dispatch: DispatchOptions,
-    /// How the journal writes.
+    /// Settings for the local log.
     pub storage: StorageOptions,
-    /// Limits.
+    /// Default limits for topics and subscriptions.
     pub policies: Policies,
-    /// Who is let in.
+    /// TLS, authentication and authorization settings.
     pub security: SecurityOptions,
-    /// What `/metrics` shows.
+    /// Cardinality limits for `/metrics`.
     pub metrics: MetricsOptions,
-    /// Where spans are made of messages that belong to a recorded trace; `None` makes none.
+    /// The OpenTelemetry tracer for messages with a sampled trace context; `None` disables spans.
     pub tracer: Option<Arc<BoxedTracer>>,
-    /// The last lines of the log, which administrators may ask for.
+    /// The buffer of recent log lines that administrators can query.
     pub logs: Logs,
-    /// What it was started with, which they may ask for too.
+    /// The startup configuration that administrators can query.
     pub config_files: Option<ConfigFiles>,
 }
 
-/// Window of a subscription unless somebody says otherwise, while no native consumer has opened it.
+/// Default limit of unacknowledged messages for a subscription that no native protocol consumer has
+/// opened.
 const WINDOW: u32 = 64;
-/// The same once one has: a native client says itself how much it takes, so the window need not.
+/// Default limit of unacknowledged messages once a native protocol consumer has opened the
+/// subscription. It is larger because those clients do their own flow control with credit.
 const NATIVE_WINDOW: u32 = 2_048;
 
-/// How subscriptions deliver.
+/// Settings for message delivery to subscriptions.
 #[derive(Debug, Clone)]
 pub struct DispatchOptions {
-    /// Deliveries of one subscription that may be unacknowledged at a time, 1 to 10,000.
+    /// Maximum number of unacknowledged deliveries per subscription, from 1 to 10,000.
     pub max_unacked_messages: u32,
 }
 
 /// Limits per topic; 0 means unlimited.
 #[derive(Debug, Clone)]
 pub struct Policies {
-    /// Largest message, in bytes. What official clients can receive (4 MiB less 64 KiB) caps it.
+    /// Maximum message size in bytes; must not be 0. It is capped at what the upstream client
+    /// libraries can receive (4 MiB minus 64 KiB).
     pub max_message_size: u64,
-    /// Producers of one topic.
+    /// Maximum number of producers per topic.
     pub max_producers_per_topic: u32,
-    /// Subscriptions of one topic.
+    /// Maximum number of subscriptions per topic.
     pub max_subscriptions_per_topic: u32,
-    /// Consumers of one topic, over all its subscriptions.
+    /// Maximum number of consumers per topic, across all its subscriptions.
     pub max_consumers_per_topic: u32,
-    /// Consumers of one subscription.
+    /// Maximum number of consumers per subscription.
     pub max_consumers_per_subscription: u32,
-    /// Messages that one topic partition takes, per second.
+    /// Maximum messages per second that one topic partition accepts.
     pub max_publish_rate: u32,
-    /// Messages that one subscription hands out, per second.
+    /// Maximum messages per second that one subscription delivers.
     pub max_subscription_dispatch_rate: u32,
 }
 
 impl BrokerOptions {
-    /// Where clients connect, with scheme, if that is not where the broker is.
+    /// Returns `connect_url` with its scheme, if clients connect through a proxy.
     pub(crate) fn proxy(&self) -> Option<String> {
         let scheme = if self.security.tls.is_some() { "https" } else { "http" };
         self.connect_url.as_ref().map(|at| format!("{scheme}://{at}"))
     }
 
-    /// Returns the guard against foreign web pages for a listener at `address`.
+    /// Returns the guard against cross-origin browser requests for a listener at `address`.
     pub(crate) fn browser_guard(&self, address: SocketAddr) -> BrowserGuard {
         BrowserGuard::new(address).allowing(&self.public_urls())
     }
@@ -118,7 +122,7 @@ impl BrokerOptions {
         self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("wal"))
     }
 
-    /// What topics inherit where nobody sets anything.
+    /// Returns the broker-wide defaults that topics inherit unless they are overridden.
     pub(crate) fn defaults(&self) -> BrokerDefaults {
         let policies = &self.policies;
         let limits = [
@@ -140,7 +144,8 @@ impl BrokerOptions {
 }
 
 impl BrokerOptions {
-    /// A broker for nobody but this machine: its files in `data_dir`, at free ports of the loopback interface.
+    /// Returns options for a local broker that stores its files in `data_dir` and listens on free
+    /// loopback ports.
     pub fn local(data_dir: &Path) -> BrokerOptions {
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         BrokerOptions {
@@ -182,7 +187,8 @@ impl Default for BrokerOptions {
 }
 
 impl DispatchOptions {
-    /// The window of a subscription that has none of its own and a native consumer.
+    /// Returns the default limit of unacknowledged messages for a subscription with a native
+    /// protocol consumer.
     pub(crate) fn native_window(&self) -> u32 {
         match self.max_unacked_messages {
             WINDOW => NATIVE_WINDOW,

@@ -34,10 +34,10 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Bytes of publishes that may wait for the log at a time, over all topics.
+/// Maximum total bytes of publishes waiting to be written to the log, across all topics.
 const PUBLISH_BYTES_MAX: usize = 64 << 20;
 
-/// What the start of a broker has opened before its parts are built.
+/// The resources that startup opens before it builds the broker's components.
 pub(crate) struct Opened {
     pub(crate) meta: Meta,
     pub(crate) store: Store,

@@ -1,13 +1,12 @@
-//! Going on with a log whose machine is gone, on one that has nothing.
+//! Rebuilds a lost broker's data directory from [remote storage](danube_tier).
 //!
-//! What a [shared store](danube_tier) has of a log and its catalog becomes a data directory, which starts as after any
-//! crash. What was promised and not shipped is passed over, and the broker serves only once the store
-//! knows how far: so no offset is given twice, however soon the next machine is lost.
+//! The restored broker starts as after a crash. It skips offsets that were reserved but not
+//! uploaded, and serves only once remote storage has recorded that, so no offset is reused even if
+//! this machine is lost too. For a cluster, only the catalog is restored, on one new broker; the
+//! old brokers appear unreachable and their topics fail over to it.
 //!
-//! Of a whole cluster only the catalog is restored, on one new broker. All others are away for that one, and their topics fail
-//! over to it as on any day.
-//!
-//! Law: a directory that has a log is left as it is, and one that was not finished never starts.
+//! Invariant: an existing log is never overwritten, and a broker never starts from an incomplete
+//! restore.
 
 use crate::options::BrokerOptions;
 use danube_broker_node::CatalogClient;
@@ -26,34 +25,37 @@ use danube_tier::{Backend, Owner, Place, PlaceError, RestoreError, Restored};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What a directory says whose log is not whole yet: no catalog ever counts so many starts.
+/// Start record that marks an incomplete restore. No catalog reaches this incarnation, so startup
+/// rejects it.
 const UNFINISHED: Started = Started { incarnation: Incarnation(u32::MAX), accepted: false };
 
-/// An empty file beside a log that was restored, until the store has the first state of it.
+/// Name of an empty marker file that stays in a restored log's directory until its first remote
+/// checkpoint is uploaded.
 const RESTORED_FILE: &str = "restored";
 
-/// Says instead of a write buffer that what it has is given up.
+/// Value given instead of a write buffer URL to discard the data in the write buffer.
 const NO_BUFFER: &str = "none";
 
-/// Why nothing was brought back.
+/// Why a restore from remote storage failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreFailed {
-    /// There is something else.
+    /// The target directory contains files but no log that a broker has opened.
     #[error("{} has files already, and no log that this broker has had open; a log is restored on an empty machine", .0.display())]
     NotEmpty(PathBuf),
-    /// It is a cluster's, and this broker cannot go on with one.
+    /// Remote storage holds a cluster's logs, and this broker is not configured to restore a
+    /// cluster.
     #[error(
         "{0} has the logs of a cluster. One broker goes on with all of them: start it with --mode cluster, without \
          --seed-nodes, --join and --restore-owner stays; others join it afterwards"
     )]
     Cluster(String),
-    /// The store cannot be opened.
+    /// Remote storage cannot be opened.
     #[error(transparent)]
     Place(#[from] PlaceError),
-    /// What was shipped cannot be taken.
+    /// The uploaded log cannot be restored.
     #[error(transparent)]
     Log(#[from] RestoreError),
-    /// The catalog that was shipped cannot be read.
+    /// The uploaded catalog snapshot cannot be decoded or updated.
     #[error("the catalog that was shipped cannot be taken: {0}")]
     Catalog(#[from] Fault),
     /// The catalog cannot be written.
@@ -62,22 +64,26 @@ pub enum RestoreFailed {
     /// The log's directory cannot be written.
     #[error(transparent)]
     Started(#[from] OpenError),
-    /// This machine's disk refuses.
+    /// A local file operation failed.
     #[error("cannot use {}: {error}", path.display())]
     Disk {
-        /// Where.
+        /// Path of the affected file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         error: io::Error,
     },
 }
 
-/// Makes the data directory of a broker that will start with `options` of what is at `place`; how many bytes were read,
-/// or `None` if there is a log already. What the store lacks is read from the write buffer that the catalog names, from
-/// `buffer` if that is given, or lost if that is `none`. `progress` hears of the bytes so far.
+/// Restores the data directory named in `options` from the remote storage at `place`. Returns the
+/// number of bytes read, or `None` if a log already exists.
+///
+/// Writes missing from remote storage are read from the write buffer named in the catalog. `buffer`
+/// overrides its URL; the value `none` discards those writes. `progress` receives the number of
+/// bytes read so far.
 ///
 /// # Errors
-/// See [`RestoreFailed`]; the broker does not start on what was written by then, and it can be tried again.
+/// See [`RestoreFailed`]. The broker does not start from a partial restore, and the restore can be
+/// retried.
 pub async fn restore(
     options: &BrokerOptions,
     place: &Place,
@@ -133,7 +139,7 @@ pub async fn restore(
     };
     configure(Some(storage_at(place)))?;
     if owner == Owner::Stays {
-        // Its own store is still to be chosen, and no topic can promise anything of that.
+        // The copy has no remote storage of its own yet, so no topic can rely on remote durability.
         configure(None)?;
     } else if let Some(known) = known {
         let change = ConfigureWriteBuffer { buffer: Some(known) };
@@ -141,16 +147,18 @@ pub async fn restore(
     }
     danube_meta::restore(&raft, &catalog, node)?;
     if owner != Owner::Stays {
-        // It is synced with its directory, by what follows.
+        // Writing the start record below syncs the directory, which makes this marker durable.
         let path = log.join(RESTORED_FILE);
         std::fs::write(&path, []).map_err(|error| RestoreFailed::Disk { path, error })?;
     }
-    // The start that follows passes over what was promised and not shipped; in a cluster each failover does.
+    // The next start skips offsets that were reserved but not uploaded. In a cluster, each failover
+    // does so.
     Started { incarnation: found.last_start, accepted: node.is_alone() }.write(&OsDisk, &log)?;
     Ok(Some(found.bytes))
 }
 
-/// The newest catalog that any of `brokers` has stored below `root`, or one that was alone before.
+/// Returns the newest catalog snapshot uploaded under `root` by any of `brokers` or by an earlier
+/// standalone broker.
 async fn catalog_of_cluster(
     root: &Place,
     brokers: Vec<NodeId>,
@@ -166,8 +174,8 @@ async fn catalog_of_cluster(
     Ok(Restored { bytes: beside.len() as u64, beside, last_start: Incarnation(0) })
 }
 
-/// Waits until the store has a log that was restored, if this is one. Until then another restore would begin with the same
-/// catalog as this one did, and give the same offsets.
+/// Waits, after a restore, until the restored log has been uploaded to remote storage. Before that,
+/// a second restore would start from the same catalog and assign the same offsets again.
 pub(crate) async fn settle(
     log_dir: &Path,
     catalog: &CatalogClient,
@@ -178,13 +186,14 @@ pub(crate) async fn settle(
     if path.exists() && catalog.view().storage().is_some() {
         progress("the restored log waits for the shared store to know of it".to_owned());
         if storage.filled().await {
-            // If it stays, the next start waits as well.
+            // If the removal fails, the next start merely waits again.
             let _ = std::fs::remove_file(path);
         }
     }
 }
 
-/// The same buffer, where it is now.
+/// Returns the write buffer configuration, with its endpoints replaced by the URL in `buffer` if
+/// one is given.
 fn at(known: &WriteBuffer, buffer: Option<&str>) -> WriteBuffer {
     let url = buffer.filter(|url| *url != NO_BUFFER);
     let endpoints = url.map_or_else(|| known.endpoints.clone(), |url| vec![url.to_owned()]);
@@ -204,13 +213,13 @@ fn storage_at(place: &Place) -> Storage {
     }
 }
 
-/// Whether there is anything but what a new file system has by itself.
+/// Returns whether `dir` contains anything other than `lost+found`.
 fn has_files(dir: &Path) -> bool {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries.into_iter().any(|entry| entry.file_name() != "lost+found")
 }
 
-/// Takes away what was written of a log that never was one.
+/// Deletes the files that an incomplete restore left in `dir`.
 fn clear(dir: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

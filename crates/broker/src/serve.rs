@@ -94,14 +94,14 @@ impl Servers<'_> {
         self.serve_at(
             doors::tell_callers(router, at),
             doors::may_be_read(self.options.security.open_metrics),
-            // A browser that is asked for a certificate asks its user.
+            // Do not request a client certificate: a browser would prompt its user for one.
             TlsServer::config,
             listeners.http,
             for_http,
         );
     }
 
-    /// What administrators ask, beside `others`.
+    /// Adds the administration services to `others`.
     fn administration(&self, others: Services) -> Services {
         let admin = self.parts.admin();
         // Two services take manifests, which may exceed the 4 MiB that gRPC allows by default.
@@ -134,7 +134,8 @@ impl Servers<'_> {
         self.serve_at(router, |_, path| health::PATHS.contains(&path), tls, listener, seats);
     }
 
-    /// `may_be_read` says what is served without TLS where TLS is spoken.
+    /// Spawns a server for `router` on `listener`. If TLS is enabled, `plaintext_allowed` selects
+    /// the requests that are also served without it.
     fn serve_at(
         &mut self,
         router: axum::Router,
