@@ -1,5 +1,5 @@
-//! Which subject a topic has and how it validates: set by an administrator or by the first
-//! producer, shown to everybody.
+//! Reads and sets a topic's schema subject and validation policy. The subject is set by an
+//! administrator or by the topic's first producer.
 
 use crate::Schemas;
 use danube_broker_access::guard::Caller;
@@ -85,19 +85,18 @@ pub async fn get(
     })
 }
 
-/// The subject of `topic`, where it is registered.
+/// Returns the schema subject of `topic`, if it has one that is registered.
 pub fn describe<'a>(catalog: &'a Catalog, topic: &Topic) -> Option<&'a Subject> {
     catalog.subject(topic.schema_subject.as_deref()?)
 }
 
-/// Which version of a subject a producer wants.
+/// The version of a schema subject that a producer requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
-    /// The latest.
     Latest,
-    /// This one.
+    /// Exactly the given version.
     Pinned(u32),
-    /// The latest, if it is no older than this one.
+    /// The latest version, which must be at least the given one.
     AtLeast(u32),
 }
 
@@ -111,7 +110,7 @@ impl From<Option<VersionRef>> for Wanted {
     }
 }
 
-/// The version that a producer follows: what its messages carry.
+/// The schema id and version resolved for a producer, which its messages carry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Choice {
     pub(crate) subject: SubjectName,
@@ -119,12 +118,12 @@ pub struct Choice {
     pub version: u32,
 }
 
-/// Finds the version that a producer of `topic` wants. Nothing is changed, so that a producer that
-/// is refused leaves nothing behind; [`adopt`] follows once the topic is there.
+/// Resolves the schema version that a producer of `topic` requests. Changes nothing, so a rejected
+/// producer leaves no state behind; call [`adopt`] once the topic exists.
 ///
 /// # Errors
-/// `Precondition` when the subject or version is not registered, or the topic has another subject;
-/// `Denied` when `who` may not use the subject.
+/// `Precondition` if the subject or version is not registered, or the topic has another subject;
+/// `Denied` if `who` may not use the subject.
 pub fn choose(
     schemas: &Schemas,
     who: Option<&TokenOf>,
@@ -166,10 +165,11 @@ pub fn choose(
     }
 }
 
-/// Makes the subject of its first producer the topic's, before that producer is answered.
+/// Assigns the producer's schema subject to a topic that has none yet. Call it before responding to
+/// the producer.
 ///
 /// # Errors
-/// As [`choose`]: somebody else may have been first.
+/// As [`choose`], because another producer may have assigned a different subject first.
 pub async fn adopt(
     schemas: &Schemas,
     topic: &TopicName,

@@ -1,4 +1,5 @@
-//! One definition against its subject: what registering and the dry check both ask.
+//! The compatibility check of a schema definition against its subject, shared by registration and
+//! dry runs.
 
 use crate::compiled::Compiled;
 use crate::references::Latest;
@@ -8,7 +9,8 @@ use danube_schema::{Schema, Verdict, check};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A definition, its subject, and under which promise it is looked at instead of the subject's own.
+/// A schema definition to check against a subject. `mode` and `levels`, if set, override the
+/// subject's settings.
 pub struct Question {
     pub(crate) subject: SubjectName,
     pub(crate) schema_type: SchemaType,
@@ -17,28 +19,29 @@ pub struct Question {
     pub(crate) levels: Option<Levels>,
 }
 
-/// What came of it, in the catalog of one moment.
+/// The result of a schema compatibility check against one catalog snapshot.
 pub struct Answer {
     pub(crate) schema: Arc<Schema>,
-    /// The definition; text, so that people can read it where it is kept.
+    /// The definition as UTF-8 text, which keeps it readable in the catalog.
     pub(crate) text: Arc<str>,
-    /// What its references stand for.
+    /// The version that each referenced subject resolved to.
     pub(crate) references: BTreeMap<SubjectName, u32>,
-    /// The subject's number and the version that means the same.
+    /// The schema id and version of an equivalent schema that is already registered, if any.
     pub(crate) same: Option<(SchemaId, u32)>,
     pub(crate) verdict: Verdict,
     pub(crate) mode: Compatibility,
     pub(crate) levels: Levels,
-    /// The versions it was looked at with.
+    /// The subject's existing version numbers at the time of the check.
     pub(crate) versions: Vec<u32>,
-    /// The subject's revision at that moment; 0 for a new one.
+    /// The subject's revision at the time of the check; 0 for a new subject.
     pub(crate) revision: u64,
 }
 
-/// Parses the definition and compares it with every version of its subject.
+/// Parses a schema definition and checks its compatibility with the existing versions of its
+/// subject.
 ///
 /// # Errors
-/// `Invalid` when the definition is not one.
+/// `Invalid` if the definition does not parse or is not UTF-8.
 pub(crate) fn answer(
     compiled: &Compiled,
     catalog: &Catalog,
@@ -73,7 +76,7 @@ pub(crate) fn answer(
     };
     let Some(record) = record else { return Ok(answer) };
     answer.versions = record.versions.keys().copied().collect();
-    // What is there already is not asked whether it may come.
+    // An already registered schema needs no compatibility check.
     if let Some(version) = record.same(schema_type, answer.schema.fingerprint().as_str()) {
         answer.same = Some((record.id, version));
         return Ok(answer);

@@ -20,9 +20,9 @@ use danube_schema::{PayloadLimits, Schema};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Pause between two lines in the log about messages of one topic that do not fit.
+/// Minimum interval between two log warnings about invalid messages on one topic.
 const TELL_INTERVAL_MS: u64 = 10_000;
-/// What the check of one payload may cost.
+/// Resource limits for validating one payload.
 const PAYLOAD_LIMITS: PayloadLimits = PayloadLimits {
     work_max: 20_000_000,
     depth_max: 100,
@@ -30,7 +30,7 @@ const PAYLOAD_LIMITS: PayloadLimits = PayloadLimits {
     faults_max: 3,
 };
 
-/// What a message says of its schema, and what it carries.
+/// The payload of a message with the schema id and version that it declares.
 #[derive(Debug, Clone, Copy)]
 pub struct Tagged<'a> {
     pub schema_id: Option<u64>,
@@ -38,28 +38,29 @@ pub struct Tagged<'a> {
     pub payload: &'a [u8],
 }
 
-/// The gate of one loaded topic. It can be changed while messages pass.
+/// The schema validator of one loaded topic. Its rules can be replaced while messages are being
+/// validated.
 pub struct TopicGate {
     topic: TopicName,
-    /// `None` while there is nothing to look at.
+    /// `None` if the topic does not validate messages.
     rules: ArcSwapOption<Rules>,
     metrics: Arc<TopicMetrics>,
-    /// When the log was last told, plus one; 0 for never.
+    /// Time of the last logged warning in milliseconds, plus one; 0 if none was logged.
     told_at: AtomicU64,
     untold: AtomicU64,
 }
 
-/// A gate with the rules of one moment.
+/// A topic's validator with a fixed snapshot of its rules, for validating a batch of messages.
 pub struct Passage<'a> {
     gate: &'a TopicGate,
     rules: Guard<Option<Arc<Rules>>>,
 }
 
 impl Passage<'_> {
-    /// As [`TopicGate::check`].
+    /// Validates one message against the snapshot's rules.
     ///
     /// # Errors
-    /// As there.
+    /// As [`TopicValidator::check`].
     pub fn check(&self, schemas: &Schemas, message: Tagged<'_>) -> Result<(), Fault> {
         let Some(rules) = self.rules.as_deref() else { return Ok(()) };
         self.gate.metrics.checked(rules.policy);
@@ -70,32 +71,33 @@ impl Passage<'_> {
     }
 }
 
-/// How a topic checks its messages.
+/// The schema validation settings of a topic.
 struct Rules {
     policy: ValidationPolicy,
-    /// Checks payloads as well.
+    /// Whether payloads are validated in addition to the schema id and version.
     payload: bool,
     subject: String,
-    /// `None` when nobody has registered that subject.
+    /// `None` if the topic's schema subject is not registered.
     gate: Option<Arc<SubjectGate>>,
 }
 
-/// What the gates of all topics of a subject share.
+/// The versions and parsed schemas of a subject, shared by the validators of all topics that use
+/// it.
 pub(crate) struct SubjectGate {
     id: SchemaId,
     name: SubjectName,
     revision: u64,
-    /// By number.
+    /// The subject's versions, sorted by version number.
     versions: Box<[Version]>,
 }
 
 struct Version {
     number: u32,
-    /// Filled by the first payload that needs it.
+    /// The parsed schema, loaded when the first payload needs it.
     schema: OnceLock<Result<Arc<Schema>, Fault>>,
 }
 
-/// Why a message does not fit.
+/// The reason why a message fails schema validation.
 enum Misfit {
     /// The topic's subject is not registered.
     NoSubject,
@@ -103,12 +105,13 @@ enum Misfit {
     OtherId(u64),
     NoVersion(u32),
     Payload(String),
-    /// Our own fault: the schema cannot be used.
+    /// The broker could not load the schema; the message is not at fault.
     Schema(Fault),
 }
 
 impl TopicGate {
-    /// The gate of `topic`; open until it is [set](TopicGate::set).
+    /// Creates the validator of `topic`. It accepts every message until
+    /// [`set`](TopicValidator::set) is called.
     pub fn new(topic: &TopicName, metrics: &Arc<TopicMetrics>) -> TopicGate {
         TopicGate {
             topic: topic.clone(),
@@ -119,7 +122,7 @@ impl TopicGate {
         }
     }
 
-    /// Makes the gate what the catalog says.
+    /// Replaces the validation rules with the topic's settings in `catalog`.
     pub fn set(&self, schemas: &Schemas, catalog: &Catalog, topic: &catalog::Topic) {
         let policy = topic.schema.validation_policy;
         let rules = match &topic.schema_subject {
@@ -134,20 +137,21 @@ impl TopicGate {
         self.rules.store(rules);
     }
 
-    /// Lets a message pass, or says why not.
+    /// Validates a message against its topic's schema.
     ///
     /// # Errors
-    /// `Invalid` under `enforce`, for a message that does not fit its topic's schema.
+    /// `Invalid` if the message fails validation under the `enforce` policy.
     pub fn check(&self, schemas: &Schemas, message: Tagged<'_>) -> Result<(), Fault> {
         self.as_it_is().check(schemas, message)
     }
 
-    /// The gate with the rules of this moment, for messages that come together.
+    /// Takes a snapshot of the current rules, to validate a batch of messages consistently.
     pub fn as_it_is(&self) -> Passage<'_> {
         Passage { gate: self, rules: self.rules.load() }
     }
 
-    /// Off the way of the messages that fit.
+    /// Counts an invalid message, then rejects it under `enforce` or logs a rate-limited warning
+    /// under `warn`.
     #[cold]
     fn misfits(&self, schemas: &Schemas, rules: &Rules, misfit: &Misfit) -> Result<(), Fault> {
         self.metrics.misfit(misfit.kind());
@@ -161,7 +165,8 @@ impl TopicGate {
         Ok(())
     }
 
-    /// How many messages the next line in the log stands for; `None` when it is too early for one.
+    /// Counts an invalid message. If a warning is due, returns the number of invalid messages since
+    /// the last one.
     fn tell(&self, now: Tick) -> Option<u64> {
         self.untold.fetch_add(1, Ordering::Relaxed);
         let before = self.told_at.load(Ordering::Relaxed);
@@ -189,7 +194,7 @@ impl Rules {
                 .binary_search_by_key(&number, |version| version.number)
                 .map(|at| &gate.versions[at])
                 .map_err(|_| Misfit::NoVersion(number))?,
-            // The wire lets it be left out; the payload then has to be of the latest.
+            // The version is optional in the protocol and defaults to the latest.
             None => gate.versions.last().ok_or(Misfit::NoSubject)?,
         };
         if !self.payload {
@@ -205,7 +210,8 @@ impl Rules {
 }
 
 impl SubjectGate {
-    /// What was parsed for `before`, the same subject at an earlier revision, is kept.
+    /// Builds a subject's validator, reusing the parsed schemas of `before`, its validator at an
+    /// earlier revision.
     pub(crate) fn new(
         name: SubjectName,
         subject: &Subject,
@@ -244,7 +250,7 @@ impl SubjectGate {
 }
 
 impl Misfit {
-    /// What it counts as.
+    /// Returns the metric label for this validation failure.
     fn kind(&self) -> MisfitKind {
         match self {
             Misfit::NoId => MisfitKind::MissingSchemaId,
