@@ -1,14 +1,16 @@
-//! What a publish passes on its way to its topic: does the message fit the topic's schema?
+//! Validates published messages against their topic's schema.
 //!
 //! ```text
-//!  catalog ── set ──▶ TopicGate ─┬─ open: nothing is looked at
-//!                                └─ Rules: policy, subject ─▶ id, version (a search in a short list)
-//!                                                       └──▶ payload, by the parsed schema
+//! catalog ── set ──▶ TopicValidator ─┬─ no rules: accept every message
+//!                                    └─ rules ─▶ check schema id and version
+//!                                            └─▶ check payload, if enabled
 //! ```
 //!
-//! Every transport asks [`TopicGate::check`] before it hands a message to the actor; what the broker
-//! itself publishes (dead letters) does not pass here. Law: a message that fits takes no lock and
-//! makes no allocation of ours, and `warn` never refuses.
+//! Every transport calls [`TopicValidator::check`] before it passes a message to the topic actor.
+//! Messages that the broker publishes itself, such as dead letters, are not validated.
+//!
+//! Invariant: once its schema is parsed, a valid message takes no lock and allocates nothing in
+//! this module. The `warn` policy never rejects a message.
 
 use super::Schemas;
 use crate::compiled::Compiled;
