@@ -1,16 +1,13 @@
-//! What the broker counts, under the names its dashboards know.
+//! The broker's Prometheus metrics.
 //!
 //! ```text
-//! topic, subscription ─▶ their block of numbers ◀─ shelf ─▶ rows ─┐
-//! calls, log, catalog, process ─────────────────────────▶ figures ┼─▶ list ─▶ text, last hour
+//! topics, subscriptions ─▶ metric blocks ─▶ rows ──┐
+//! RPCs, log, catalog, process ─▶ broker-wide stats ┴─▶ scrape ─▶ text, history
 //! ```
 //!
-//! A topic or subscription has its block for as long as it is loaded, so counting a message is an
-//! addition to a word of memory. How many have series of their own is bounded (`chosen.rs`). What is
-//! left to others: when something counts.
-//!
-//! Law: no message waits for a scrape, and each broker counts for itself: two of them in one
-//! process (as in tests) do not mix.
+//! Each loaded topic and subscription owns a block of atomic values, so counting a message takes no
+//! lock and never waits for a scrape. Only a bounded number of topics and subscriptions get their
+//! own series. There is no global registry, so brokers in one process have separate metrics.
 
 mod chosen;
 mod figures;
