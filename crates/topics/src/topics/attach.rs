@@ -1,21 +1,24 @@
-//! Attaching a consumer to a subscription, which is made if it is new; for both wires.
+//! Attaches a consumer to a subscription, creating the subscription if needed. Used by both client
+//! protocols.
 //!
-//! Law: the catalog learns of a new subscription, and of a consumer that comes back by its id alone, before the client
-//! gets that, so that it is good after a restart. It never learns of a subscription for replies.
+//! Invariant: a new subscription, and a consumer that reconnects by id alone, is committed to the
+//! catalog before the client gets a response, so it survives a restart. Ephemeral reply
+//! subscriptions are never stored.
 
 use super::Topics;
 use crate::topic::{Subscribe, TopicHandle, ephemeral};
 use danube_catalog::change::{AttachConsumer, Change};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionType, TopicName};
 
-/// Key filters of one consumer, and bytes of one filter.
+/// Maximum number of key filters per consumer.
 const FILTERS_MAX: usize = 256;
+/// Maximum length of one key filter, in bytes.
 const FILTER_LEN_MAX: usize = 1024;
 
-/// Key filters, if they are within the bounds.
+/// Validates the number and length of a consumer's key filters and returns them.
 ///
 /// # Errors
-/// `Invalid`, naming the bound.
+/// `Invalid`, naming the limit that was exceeded.
 pub fn key_filters(filters: Vec<String>) -> Result<Vec<String>, Fault> {
     if filters.len() > FILTERS_MAX {
         return Err(Fault::invalid(format!(
@@ -33,12 +36,12 @@ pub fn key_filters(filters: Vec<String>) -> Result<Vec<String>, Fault> {
 }
 
 impl Topics {
-    /// Attaches a consumer, to a topic that is made if a template says what it is. A new subscription
-    /// starts at `start`, or where the topic has new ones start.
+    /// Attaches a consumer, creating the topic if a template matches its name. A new subscription
+    /// starts at `start`, or else at the topic's default start position.
     ///
     /// # Errors
-    /// `NotFound` without such a topic, `Precondition` while another consumer is in the way, and
-    /// whatever the catalog refuses.
+    /// `NotFound` if the topic does not exist, `Precondition` if another consumer conflicts with
+    /// this one, or the catalog's error.
     pub async fn attach(
         &self,
         topic: &TopicName,
@@ -52,8 +55,8 @@ impl Topics {
         }
         let end = handle.admit(wish.clone()).await?;
         let view = self.deps.catalog.view();
-        // A worker that shares with others, and says who it is when it comes back, need not outlive a restart: if it
-        // joins 10,000 queues, the catalog does not change.
+        // A Shared consumer that reconnects by name need not be stored, so it can join 10,000
+        // queues without a catalog change.
         let is_kept = wish.by_number || wish.kind != SubscriptionType::Shared;
         let Subscribe { subscription, kind, consumer, key_filters, .. } = &wish;
         let known = view.topic(topic).is_some_and(|topic| match is_kept {

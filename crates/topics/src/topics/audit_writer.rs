@@ -15,11 +15,11 @@ use danube_wire::record::{self, Record};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-/// As whom the broker writes.
+/// The producer name under which the broker writes audit entries.
 const PRODUCER: &str = "danube-audit";
-/// Entries that are written at once.
+/// Maximum number of audit entries in one append.
 const GROUP_MAX: usize = 256;
-/// Places at the end of the log where its last line is looked for.
+/// Number of offsets at the end of the audit log that are searched for its last entry.
 const LAST_MAX: usize = 2 * GROUP_MAX;
 
 impl Topics {
@@ -36,13 +36,14 @@ async fn run(topics: Weak<Topics>, mut queue: AuditQueue) {
         let (entries, waiting): (Vec<_>, Vec<_>) = group.drain(..).unzip();
         let written = write(&topics, &mut chain, entries).await;
         if let Err(fault) = &written {
-            // What is on the disk may be less or more than what was to be there.
+            // The failed write may have been partly stored, so read the chain's end from the log
+            // again.
             chain = None;
             tracing::error!(%fault, "the audit log cannot be written; administration waits for it");
         }
         queue.is_failing.store(written.is_err(), Relaxed);
         for answer in waiting {
-            // A caller that went away does not want it.
+            // The send fails only if the caller has stopped waiting.
             let _ = answer.send(written.clone());
         }
     }
@@ -99,7 +100,7 @@ fn create(name: TopicName) -> CreateTopic {
     }
 }
 
-/// The chain that the log ends with.
+/// Restores the hash chain from the last entry of the audit log.
 async fn last(topics: &Topics, name: &TopicName) -> Result<Chain, Fault> {
     let view = topics.deps.catalog.view();
     let topic = view.topic(name).ok_or_else(|| Fault::retry("the audit log was removed"))?;
@@ -108,7 +109,7 @@ async fn last(topics: &Topics, name: &TopicName) -> Result<Chain, Fault> {
     if bounds.start == bounds.next {
         return Ok(Chain::default());
     }
-    // Its last offsets may be missing: they were promised and lost with the power.
+    // The last offsets may hold no records if they were reserved and then lost in a power failure.
     let from = Offset(bounds.next.0.saturating_sub(LAST_MAX as u64)).max(bounds.start);
     let limit = ReadLimit { records_max: LAST_MAX, bytes_max: usize::MAX };
     let batch = scan::read(&log, from, limit).await?;

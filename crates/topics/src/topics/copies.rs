@@ -1,8 +1,8 @@
-//! Publishes what a broker has made of other messages, whichever broker serves the topic that takes it.
+//! Publishes copies of messages, such as dead letters and replays, and forwards them if another
+//! broker owns the target topic.
 //!
-//! What this leaves to others: rights, which were checked when somebody asked for it, and trying again.
-//!
-//! Law: only its owner writes to a topic. Where an answer is lost, the copies may be there all the same.
+//! The caller handles authorization and retries. After an error the copies may still have been
+//! written.
 
 use super::Topics;
 use crate::topic::TopicHandle;
@@ -32,7 +32,8 @@ fn check(handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
 }
 
 impl Topics {
-    /// Answers once the copies are as safe as their topic promises.
+    /// Publishes copies through the target topic's owner. Returns once they are as durable as that
+    /// topic promises.
     pub async fn publish_copies(&self, copies: Copies) -> Result<(), Fault> {
         let owner =
             self.deps.catalog.view().topic_by_id(TopicId(copies.topic)).map(|(_, it)| it.owner);
@@ -45,7 +46,7 @@ impl Topics {
         }
     }
 
-    /// The same for a topic of this broker.
+    /// Publishes copies of messages to a topic that this broker owns.
     pub async fn publish_local_copies(&self, copies: Copies) -> Result<(), Fault> {
         let id = TopicId(copies.topic);
         let deleted = || Fault::not_found(format!("topic number {id} was deleted"));

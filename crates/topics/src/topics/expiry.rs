@@ -1,12 +1,11 @@
-//! Topics that go by themselves: made by a template, unused for their time, and finished.
+//! Deletes topics that a template created, once they have been idle for the template's expiry time
+//! and have no pending messages.
 //!
-//! A topic that nobody uses is not loaded, so its time begins when its actor ends; one task looks whose
-//! is up. Such a topic is held for a moment: calls wait. If the log has nothing of it that anybody may
-//! still want, the catalog removes it. Then the calls go on, to the same topic or to one that they make
-//! anew.
+//! Idle time starts when the topic's actor ends. During the check the topic is held: requests wait,
+//! and then continue with the same topic or recreate it.
 //!
-//! Law: whether a topic goes is decided while nobody can publish to it, and the catalog removes nothing
-//! but what was looked at.
+//! Invariant: nothing can be published between the check and the deletion, and the catalog deletes
+//! a topic only in the state that was checked.
 
 use super::Topics;
 use danube_broker_telemetry::Clock;
@@ -18,11 +17,11 @@ use danube_core::{Fault, Tick, TopicName};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause between two looks: how much longer than its time a topic may stay.
+/// Interval between expiry checks, and so the longest that a topic outlives its expiry time.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Topics {
-    /// Removes topics whose time is up, for as long as there is a broker.
+    /// Starts the task that deletes expired topics. It ends when `self` is dropped.
     pub fn start_expiring(self: &Arc<Topics>) {
         let topics = Arc::downgrade(self);
         tokio::spawn(async move {
@@ -34,11 +33,11 @@ impl Topics {
         });
     }
 
-    /// Removes the topics whose time is up at `now`.
+    /// Deletes the idle topics whose expiry time has passed at `now`.
     pub async fn expire(&self, now: Tick) {
         self.follow_templates(now);
         loop {
-            // Each may have dead letters that go with it.
+            // Take half the limit, because each topic's dead-letter topic is deleted with it.
             let due = self.unused.lock().take_due(now, EXPIRE_TOPICS_MAX / 2);
             if due.is_empty() {
                 return;
@@ -47,7 +46,7 @@ impl Topics {
         }
     }
 
-    /// What a template has made before it had a time counts from now on.
+    /// Starts the idle timer for existing topics whose template has just gained an expiry time.
     fn follow_templates(&self, now: Tick) {
         let mut unused = self.unused.lock();
         let view = self.deps.catalog.view();
@@ -65,7 +64,7 @@ impl Topics {
         }
     }
 
-    /// Removes those of the topics that nobody uses and that are finished.
+    /// Deletes those topics in `due` that are unused and have no pending messages.
     async fn remove_unused(&self, now: Tick, due: &[TopicName]) {
         let view = self.deps.catalog.view();
         let mut held = Held { topics: self, unused: Vec::new() };
@@ -87,7 +86,7 @@ impl Topics {
                 Err(fault) => tracing::warn!(%fault, "unused topics stay for now"),
             }
         }
-        // For those that stay, the time begins anew.
+        // Restart the idle timer of the topics that were not deleted.
         let view = self.deps.catalog.view();
         let mut unused = self.unused.lock();
         for topic in &held.unused {
@@ -97,10 +96,11 @@ impl Topics {
         }
     }
 
-    /// Removes a topic for `by` that has no message and no subscription, and that nobody uses. Whether it did.
+    /// Deletes a topic on behalf of the principal `by` if it has no messages, subscriptions or
+    /// clients. Returns whether it was deleted.
     ///
     /// # Errors
-    /// Whatever the catalog refuses.
+    /// The catalog's error if the deletion is rejected.
     pub async fn remove_if_empty(&self, name: &TopicName, by: String) -> Result<bool, Fault> {
         let view = self.deps.catalog.view();
         let Some(topic) = view.topic(name).filter(|topic| topic.subscriptions.is_empty()) else {
@@ -112,7 +112,7 @@ impl Topics {
         self.drain(topic.id, Drain::Unload).await;
         let mut held = Held { topics: self, unused: Vec::new() };
         held.add(UnusedTopic::of(&view, name));
-        // Now nobody can publish to it.
+        // Check again, now that publishes are blocked.
         let is_empty = !held.unused.is_empty() && self.is_finished(&view, name);
         if is_empty {
             let change = DeleteTopic { name: name.clone() };
@@ -121,8 +121,8 @@ impl Topics {
         Ok(is_empty)
     }
 
-    /// Whether nobody can still want the topic or a message of it. Of one that another broker serves that is not
-    /// known here.
+    /// Returns whether the topic has no pending messages and no dormant consumer that named it.
+    /// Returns `false` if another broker owns any partition.
     fn is_finished(&self, view: &Catalog, name: &TopicName) -> bool {
         let partitions = view.partitions(name);
         let mut partitions = partitions.iter().filter_map(|name| Some((name, view.topic(name)?)));
@@ -135,22 +135,22 @@ impl Topics {
         })
     }
 
-    /// Whether there are messages that no subscription was there for.
+    /// Returns whether the topic has messages but no subscription.
     fn is_unheard(&self, topic: &catalog::Topic) -> bool {
         let bounds = self.deps.store.topic(topic.id, topic.epoch).bounds();
         topic.subscriptions.is_empty() && bounds.next > bounds.start
     }
 }
 
-/// Topics that nobody uses, and nobody can use until this is dropped.
+/// Guard that keeps unused topics from being loaded until it is dropped.
 struct Held<'a> {
     topics: &'a Topics,
     unused: Vec<UnusedTopic>,
 }
 
 impl Held<'_> {
-    /// Holds a topic, if it is there and nobody uses it. One that is in use is heard of again when that
-    /// is over.
+    /// Holds a topic if it exists and is not in use. A topic in use becomes an expiry candidate
+    /// again when its actor ends.
     fn add(&mut self, topic: UnusedTopic) {
         let mut partitions = topic.partitions.iter();
         let is_unused = partitions.all(|partition| self.topics.table.hold(partition.topic));

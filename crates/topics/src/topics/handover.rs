@@ -24,8 +24,8 @@ impl Topics {
         Suspended { topics: self, id }
     }
 
-    /// Has the log refuse writes to topics that failed over, also those that wait for the shared store; and ends those of which
-    /// that is not known.
+    /// Makes the log reject writes to topics that have failed over, including writes waiting for
+    /// upload. Also unloads topics that may have failed over without this broker's knowledge.
     pub fn fence(self: &Arc<Self>) {
         let view = self.deps.catalog.view();
         let failed_over =

@@ -1,9 +1,7 @@
-//! Topics that nobody needs any more are unloaded, so that they cost what they cost after a restart.
+//! Unloads idle topics to free their memory. The next request loads them again, so clients do not
+//! notice.
 //!
-//! One task looks at all of them together; none has a task or a timer for it. Whether a topic is needed
-//! it knows itself ([`TopicHandle::is_idle`]), and the next call loads it again.
-//!
-//! Law: no client notices, and what a restart would load stays.
+//! One task polls [`TopicHandle::is_idle`] for all topics, so no topic needs a timer for this.
 
 use super::Topics;
 use crate::topic::TopicHandle;
@@ -11,21 +9,22 @@ use danube_core::Tick;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause between two looks at all topics.
+/// Interval between scans for idle topics.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Topics {
-    /// Unloads what is idle, for as long as there is a broker.
+    /// Starts the task that unloads idle topics. It ends when `self` is dropped.
     pub fn start_unloading(self: &Arc<Topics>) {
         let topics = Arc::downgrade(self);
         tokio::spawn(async move {
-            // What the start itself needed is to be given back, too.
+            // Start at 1 so that memory freed after startup is released too.
             let mut unloaded_before = 1;
             while let Some(topics) = topics.upgrade() {
                 let unloaded = topics.unload_idle(topics.deps.clock.now());
                 drop(topics);
                 tokio::time::sleep(LOOK_INTERVAL).await;
-                // An actor may have ended only after the look that followed.
+                // An actor may end only after the next scan, so release memory in two consecutive
+                // rounds.
                 if unloaded + unloaded_before > 0 {
                     give_memory_back();
                 }
@@ -34,15 +33,15 @@ impl Topics {
         });
     }
 
-    /// Begins to unload the topics that are idle at `now`; answers how many.
+    /// Starts unloading the topics that are idle at `now` and returns their number.
     pub fn unload_idle(&self, now: Tick) -> usize {
         self.table.unload_idle(|topic: &TopicHandle| topic.is_idle(now))
     }
 }
 
-/// Has the allocator give back to the system what was freed. It does that when a thread ends; otherwise it
-/// waits until somebody asks for more, and after 20,000 topics it would keep 200 MB.
+/// Makes the allocator return freed memory to the operating system, which it does when a thread
+/// exits. Otherwise it would keep about 200 MB after 20,000 topics are unloaded.
 fn give_memory_back() {
-    // Without a thread it stays as it is for now.
+    // Best effort: if the thread cannot be spawned, the memory stays with the allocator.
     let _ = std::thread::Builder::new().name("memory".to_owned()).spawn(|| ());
 }

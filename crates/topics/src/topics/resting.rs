@@ -1,10 +1,8 @@
-//! Consumers of topics that are not loaded: they come back when somebody needs their topic.
+//! Tracks dormant consumers: connected consumers whose topic is unloaded. They need no actor or
+//! queue, and reattach when the topic is loaded again.
 //!
-//! A session keeps the place of each of its consumers, so a topic from which nothing is to be had costs
-//! neither an actor nor a queue, however many listen.
-//!
-//! Law: a consumer that rests is woken when its topic is loaded or gone, also if that was a moment ago; and
-//! whoever counts the consumers of a topic counts it.
+//! Invariant: a dormant consumer is woken when its topic is loaded or deleted, even if that races
+//! with its registration, and it is included in the topic's consumer count.
 
 use super::Topics;
 use crate::topic::TopicDescription;
@@ -17,12 +15,12 @@ use std::task::Waker;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// See the module documentation.
+/// Registry of the connected consumers of unloaded topics.
 #[derive(Default)]
 pub(super) struct Resting {
-    /// One entry for each consumer that rests or is on its way back.
+    /// One entry for each consumer that is dormant or is reattaching.
     consumers: Mutex<HashMap<TopicId, Vec<Consumer>>>,
-    /// Rings when one is back.
+    /// Notified when a consumer reattaches or disconnects.
     back: Notify,
 }
 
@@ -39,7 +37,7 @@ impl Resting {
         self.consumers.lock().get(&id).map_or(0, Vec::len)
     }
 
-    /// Waits until all consumers of a topic that is loaded are back.
+    /// Waits until all dormant consumers of a loaded topic have reattached.
     async fn are_back(&self, id: TopicId) {
         loop {
             let back = self.back.notified();
@@ -53,11 +51,11 @@ impl Resting {
 
 struct Consumer {
     waker: Waker,
-    /// It wants this topic, and not just what there is.
+    /// Whether the consumer subscribed to this topic by name rather than through a pattern.
     is_named: bool,
 }
 
-/// A consumer's place in the list. To be dropped when the consumer is back at its topic, or gone.
+/// A dormant consumer's registration. Drop it when the consumer reattaches or disconnects.
 pub struct Rest {
     resting: Arc<Resting>,
     id: TopicId,
@@ -79,8 +77,9 @@ impl Drop for Rest {
 }
 
 impl Topics {
-    /// Wakes a consumer from now on when somebody needs the topic, or it is gone. Tells whether that is so
-    /// already. A topic that the consumer has named does not expire meanwhile.
+    /// Registers a dormant consumer, to be woken when the topic is loaded or deleted. The returned
+    /// flag is `true` if that has already happened. With `is_named`, the topic does not expire
+    /// while the registration exists.
     pub fn rest(&self, id: TopicId, waker: Waker, is_named: bool) -> (Rest, bool) {
         let consumer = Consumer { waker: waker.clone(), is_named };
         self.resting.consumers.lock().entry(id).or_default().push(consumer);
@@ -89,24 +88,24 @@ impl Topics {
         (Rest { resting: Arc::clone(&self.resting), id, waker }, is_needed)
     }
 
-    /// Consumers that rest because the topic is not loaded.
+    /// Returns the number of dormant consumers of the topic.
     pub fn resting(&self, id: TopicId) -> u64 {
         self.resting.count(id) as u64
     }
 
-    /// Whether a consumer rests that has named the topic.
+    /// Returns whether a dormant consumer subscribed to the topic by name.
     pub(super) fn is_wanted(&self, id: TopicId) -> bool {
         let consumers = self.resting.consumers.lock();
         consumers.get(&id).is_some_and(|known| known.iter().any(|consumer| consumer.is_named))
     }
 
-    /// How a topic stands, with all its consumers.
+    /// Loads a topic, waits for its dormant consumers to reattach, and returns its description.
     ///
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn describe(&self, name: &TopicName) -> Result<TopicDescription, Fault> {
         let topic = self.get(name).await?;
-        // A description without those who are late is better than none.
+        // On timeout, describe the topic without the consumers that have not reattached.
         let _ = timeout(CALL_TIMEOUT, self.resting.are_back(topic.identity().id)).await;
         topic.describe().await
     }

@@ -1,13 +1,11 @@
-//! Fires the schedules of the topics that this broker serves.
+//! Publishes the scheduled messages of the topics that this broker owns.
 //!
-//! Each topic that has some has one task, which sleeps until the next is due; the topic need not be loaded meanwhile. What this
-//! leaves to others: when that is ([`Schedule`]).
+//! Each topic with schedules has one task that sleeps until the next [`Schedule`] is due; the topic
+//! can be unloaded meanwhile. A firing counts as a publish by the schedule's creator: it needs that
+//! principal's permissions, and waits for its quota and the topic's rate limit.
 //!
-//! A firing counts as a publish by the schedule's creator: it needs that principal's rights, and waits for its quota and for the
-//! topic's rate.
-//!
-//! Law: a firing and the note of its nominal time are one record of the topic's log. Whoever has the message has the note, after
-//! a crash or a failover too, so no time fires twice.
+//! Invariant: the message and its scheduled time are written in one log record, so no scheduled
+//! time fires twice, even after a crash or failover.
 
 use super::Topics;
 use crate::topic::{Mark, TopicHandle, task_keys};
@@ -31,20 +29,21 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The name under which the broker publishes them.
+/// The producer name under which the broker publishes scheduled messages.
 const PRODUCER: &str = "danube-schedules";
-/// Longest wait without a look at the time of day, in milliseconds: it may have been set.
+/// Longest sleep before the wall clock is read again, in case it was adjusted, in milliseconds.
 const LOOK_MS: u64 = 10_000;
-/// Pause after a failure, in milliseconds.
+/// Delay before a failed firing is retried, in milliseconds.
 const AGAIN_MS: u64 = 1_000;
 /// Pause before a firing that exceeded a rate limit is tried again, in milliseconds.
 const THROTTLED_MS: u64 = 200;
 
-/// The topics that have a task, and how that hears of a change.
+/// The running scheduler tasks by topic, each with a channel that notifies it of catalog changes.
 #[derive(Default)]
 pub(crate) struct Schedules(Mutex<HashMap<TopicId, watch::Sender<()>>>);
 
-/// A topic is this broker's, and may have other schedules than before.
+/// Notifies the scheduler task of a topic that this broker owns that its schedules may have
+/// changed. Starts the task if needed.
 pub(crate) fn follow(topics: &Arc<Topics>, topic: &Topic) {
     let mut running = topics.schedules.0.lock();
     if let Some(changed) = running.get(&topic.id) {
@@ -91,8 +90,8 @@ pub fn suspension(
         .and_then(|_| view.schedule_suspension(topic, name, &security.super_admins))
 }
 
-/// Fires what is due; answers when the next is, if anything is left to do here. `suspended` has the schedules whose suspension
-/// was logged.
+/// Fires the topic's due schedules. Returns when the next one is due, or `None` if this broker has
+/// none left to fire. `suspended` holds the schedules whose suspension has already been logged.
 async fn fire(
     topics: &Topics,
     id: TopicId,
@@ -103,7 +102,7 @@ async fn fire(
         it.owner == topics.deps.catalog.node() && !name.as_str().starts_with(AUDIT_TOPIC)
     });
     let Some((name, topic)) = ours else { return Ok(None) };
-    // Each partition knows all schedules, and fires those whose keys it has.
+    // Every partition has all schedules, and fires those whose routing key maps to it.
     let partitions = view.partitions(&name.base());
     let is_here = |it: &Schedule| {
         partitions.get(it.key.as_ref().map_or(0, |key| partition_of(key, partitions.len())))
@@ -120,7 +119,7 @@ async fn fire(
     let (mut due, logged) = (Vec::new(), std::mem::take(suspended));
     for (key, &(schedule_name, schedule)) in &own {
         let Some(last) = fired.get(key) else {
-            // A new one has missed nothing.
+            // A new schedule starts now and does not catch up on earlier times.
             notes.push(note(*key, Some(now)));
             continue;
         };
@@ -145,7 +144,7 @@ async fn fire(
     }
     let handle = topics.get(name).await?;
     if (handle.identity().id, handle.identity().epoch) != (id, topic.epoch) {
-        // Another broker has had it meanwhile, so the notes are to be read again.
+        // Ownership changed in the meantime, so read the last firing times again.
         return Ok(Some(now));
     }
     // Under a rate limit the schedule that has waited longest goes first, so none starves.
@@ -179,7 +178,7 @@ async fn fire(
 
 /// A schedule that is due.
 struct Firing<'a> {
-    /// The nominal time for which it fired last.
+    /// The scheduled time of the previous firing.
     last: WallMs,
     nominal: WallMs,
     key: KeyHash,
@@ -207,7 +206,8 @@ fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
     }
 }
 
-/// The record of a firing, if its topic takes it. Trying again would not change that.
+/// Encodes a scheduled message, or logs an error and returns `None` if the topic rejects it. The
+/// rejection is permanent, so it is not retried.
 fn admitted(handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
     let tagged = Tagged { schema_id: None, schema_version: None, payload: &message.payload };
     let attributes = message.attributes.iter().map(|(name, value)| (&**name, &**value));

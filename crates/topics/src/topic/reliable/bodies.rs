@@ -1,8 +1,8 @@
-//! The bodies of a subscription's messages that are fetched and neither finished nor evicted.
+//! Holds the bodies of messages that a subscription has fetched and has not yet finished or
+//! evicted.
 //!
-//! Each message comes and goes once, so this is a table and no tree.
-//!
-//! Law: a subscription that holds nothing keeps next to no room.
+//! Bodies are only looked up by offset, so a hash map is enough. The map shrinks when it becomes
+//! empty, so an idle subscription uses little memory.
 
 use crate::Few;
 use danube_core::Offset;
@@ -10,13 +10,13 @@ use danube_wire::record::Record;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// Bodies for which room is kept while there are none.
+/// Number of entries for which the map keeps capacity when it becomes empty.
 const KEEP: usize = 256;
 
-/// Bodies by offset.
+/// Message bodies, keyed by offset.
 #[derive(Default)]
 pub(super) struct Bodies {
-    /// A queue with few messages needs no table.
+    /// Inline slot for a single body, so that a low-traffic queue does not allocate the map.
     one: Option<(Offset, Record)>,
     others: HashMap<Offset, Record, BuildHasherDefault<OffsetHasher>>,
 }
@@ -50,7 +50,8 @@ impl Bodies {
     }
 }
 
-/// Spreads offsets, which follow one another and which nobody outside can choose.
+/// A fast hasher for offsets. It need not resist hash flooding, because clients cannot choose
+/// offsets.
 #[derive(Default)]
 struct OffsetHasher(u64);
 
@@ -64,7 +65,7 @@ impl Hasher for OffsetHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        // The golden ratio, so that neighbours are far apart in the upper bits too.
+        // Multiply by the golden ratio, so that consecutive offsets also differ in the upper bits.
         self.0 = (self.0 ^ number).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32);
     }
 }

@@ -1,12 +1,13 @@
-//! The copy of a message that failed for good, in the topic's dead letters.
+//! Copies a message that has failed permanently to its dead-letter topic.
 //!
-//! The copy keeps payload, attributes, routing key, schema, publish time and producer name, and
-//! says in eight headers where it comes from. A message that was replayed keeps what it says of
-//! its first failure.
+//! The copy keeps the payload, attributes, routing key, schema, publish time and producer name, and
+//! gains eight headers that describe its origin. A replayed message keeps the origin of its first
+//! failure.
 //!
-//! Law: the copy and the end of the message are one record of the journal. Whenever the broker
-//! dies, both are there or neither is, so there is one copy. Where another broker serves the dead
-//! letters the copy is made first, so there may be two, with the same `x-original-*`.
+//! Invariant: if this broker owns both topics, one journal record appends the copy and finishes the
+//! original, so a crash cannot duplicate the copy. If another broker owns the dead-letter topic,
+//! the copy is written first, and a crash can leave duplicates with the same `x-original-*`
+//! headers.
 
 use super::{Completion, Completions};
 use crate::topic::TopicDeps;
@@ -28,23 +29,23 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 /// The name under which the broker writes dead letters.
 const PRODUCER: &str = "danube-dead-letters";
 
-/// A message that is to be copied.
+/// A failed message that is waiting to be copied to the dead-letter topic.
 pub(super) struct Letter {
     pub(super) subscription: SubscriptionId,
     pub(super) name: SubscriptionName,
     pub(super) offset: Offset,
-    /// Deliveries made.
+    /// Number of delivery attempts made.
     pub(super) attempt: u32,
     pub(super) reason: Option<String>,
-    /// The dead letters.
+    /// The subscription's dead-letter topic, if it has one.
     pub(super) target: Option<TopicName>,
     pub(super) body: Record,
 }
 
 impl Letter {
-    /// Sends the copy and the end of the message to the log. What comes of it is a
-    /// [`Completion::DeadLettered`]. Must be called after the steps that led to it were recorded,
-    /// so that a cursor that is put later is put after it.
+    /// Writes the dead-letter copy and marks the original as finished. The result arrives as a
+    /// [`Completion::DeadLettered`]. Call this only after submitting the preceding progress
+    /// records, so that a later seek is journaled after the copy.
     pub(super) fn send(
         self,
         deps: &Arc<TopicDeps>,
@@ -76,7 +77,7 @@ impl Letter {
         }
     }
 
-    /// The copy, if another broker serves the topic that takes it.
+    /// Returns the encoded copy if another broker owns the dead-letter topic.
     fn for_another_broker(&self, deps: &TopicDeps, topic: &TopicIdentity) -> Option<Copies> {
         let view = deps.catalog.view();
         let target =
@@ -86,7 +87,7 @@ impl Letter {
         Some(Copies { topic: target.id.0, records: vec![copy], ..Copies::default() })
     }
 
-    /// The topic that takes it.
+    /// Returns the handle of the dead-letter topic. Fails if none is set or it is not reliable.
     fn letters(&self, deps: &Arc<TopicDeps>, topic: &TopicIdentity) -> Result<TopicHandle, Fault> {
         let Some(target) = &self.target else {
             return Err(Fault::precondition(format!(
@@ -118,7 +119,8 @@ impl Letter {
         let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
         let step = Step::Finished { first: self.offset, end: self.offset.next() };
         let end = ProgressRecord { subscription: self.subscription, step };
-        // Never answered before it is written: its topic is woken then, and has to find it.
+        // Wait at least for the write: the callback wakes the dead-letter topic, which must find
+        // the record.
         let sync = target.wal_sync_mode().max(topic.wal_sync_mode()).max(WalSyncMode::OsCacheFlush);
         let target = deps.store.topic(target.id, target.epoch);
         let len = copy.len();
@@ -135,7 +137,7 @@ impl Letter {
     fn copy(&self, topic: &TopicIdentity, broker_url: &str) -> StreamMessage {
         let mut message = self.body.to_message(&topic.name, broker_url, self.offset, None);
         let attributes = &mut message.attributes;
-        // A replayed message says already where it failed first.
+        // A replayed message already has the headers of its first failure; keep them.
         for (name, value) in [
             (header::ORIGINAL_TOPIC, topic.name.to_string()),
             (header::ORIGINAL_TOPIC_OFFSET, self.offset.to_string()),
@@ -157,8 +159,8 @@ impl Letter {
     }
 }
 
-/// Dead-letter topics are made with their topic; this is for one that was deleted meanwhile. The
-/// copy is tried again in any case, so the answer is what kept it from being made now.
+/// Recreates a dead-letter topic that was deleted. The copy is retried later in any case, so this
+/// returns the error to report for the current attempt.
 async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
     let change = Change::CreateTopic(CreateTopic {
         name: target.clone(),

@@ -1,6 +1,8 @@
-//! A topic that delivers at least once: through the log, with acknowledgements.
+//! A reliable topic: stores messages in the log and delivers them at least once, with
+//! acknowledgements.
 //!
-//! Law: a publish is answered by the log and by nobody else, and so is an ack.
+//! Invariant: only the log's completion callback confirms a publish, or an ack that changes
+//! progress.
 
 mod bodies;
 mod dead_letter;
@@ -41,15 +43,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use subscription::{ReliableSubscription, Turn};
 
-/// What comes back to the topic. At most one fetch, one look at
-/// the first message and a few reads of evicted messages per subscription, one restatement, and one dead
-/// letter per message in a window are on their way at a time, which bounds their list.
+/// The result of asynchronous work, sent back to the topic actor. The queue is bounded by the work
+/// in progress: one progress rewrite per topic and, per subscription, one fetch, one read of the
+/// oldest message, a few re-reads, and one dead letter per message in the in-flight window.
 enum Completion {
     Fetched {
         subscription: SubscriptionId,
         result: Result<ReadBatch, ReadError>,
     },
-    /// Evicted messages were read again, from this offset on.
+    /// Messages that were evicted from memory were read again, starting at `from`.
     Refetched {
         subscription: SubscriptionId,
         from: Offset,
@@ -68,11 +70,11 @@ enum Completion {
     },
     /// A progress record could not be journaled.
     ProgressLost,
-    /// The restatement of all progress was journaled.
+    /// The rewrite of all the topic's subscription progress reached the journal.
     ProgressRestated,
 }
 
-/// The way back to the topic for work that completes elsewhere.
+/// Queue through which asynchronous work returns its results to the topic actor and wakes it.
 #[derive(Clone)]
 struct Completions {
     done: Arc<Mutex<Vec<Completion>>>,
@@ -106,18 +108,19 @@ pub(super) struct ReliableTopic {
     signals: Arc<Signals>,
     subscriptions: Roster,
     completions: Completions,
-    /// The end of the log as the subscriptions know it.
+    /// The log end offset that was last reported to the subscriptions.
     tail: Offset,
     progress: ProgressJournal,
-    /// Messages that a subscription hands out, per second; 0 is no limit.
+    /// Maximum messages per second that each subscription delivers; 0 means no limit.
     dispatch_rate: u32,
-    /// Dead letters of this turn.
+    /// Dead letters to write at the end of the current actor iteration.
     letters: Vec<Letter>,
-    /// The tombstones that its subscriptions were told of.
+    /// The task cancellations that have been applied to the subscriptions.
     cancelled: catalog::Tombstones,
-    /// How many deliveries the latest of them took away, until somebody asks.
+    /// Number of deliveries that recent cancellations revoked, by task tree. Kept until the
+    /// cancelling call collects it.
     interrupted: VecDeque<(Arc<str>, u32)>,
-    /// Which marks the log was given.
+    /// For each task feature flag ([`Mark`]), whether it has been written to the log.
     marks: [bool; Mark::ALL.len()],
 }
 
@@ -170,10 +173,12 @@ impl ReliableTopic {
         self.with_each(now, |known, turn| known.set_rate(turn, rate));
     }
 
-    /// Tells the log whose unfinished messages it must keep, and how long the others.
+    /// Passes the subscriptions and the retention settings to the log, so that it keeps
+    /// unacknowledged messages.
     fn tell_subscriptions(&self) {
         self.tell_retention();
-        // Before the end of the log is looked at again, so that nothing goes unheard between.
+        // Enable append notifications before the log end is read again, so that no append is
+        // missed.
         self.signals.listen(!self.subscriptions.all().is_empty());
         let known = self.subscriptions.all().iter();
         self.log.set_subscriptions(known.map(|known| (known.id, known.start)));
@@ -187,8 +192,8 @@ impl ReliableTopic {
         self.log.set_persistence(settings.persistence.value);
     }
 
-    /// Attaches the consumers that were there before the last restart: their key filters count
-    /// from the first delivery on, though they are yet to return.
+    /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the
+    /// first delivery after a restart, before they reconnect.
     fn remember(&mut self, name: &SubscriptionName, record: &catalog::Subscription) {
         let (now, id) = (self.deps.clock.now(), self.topic.id);
         self.with(now, name, |subscription, turn| {
@@ -210,7 +215,7 @@ impl ReliableTopic {
         });
     }
 
-    /// Takes in a subscription that is new.
+    /// Adds a new subscription and registers it with the log.
     fn begin(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
         self.insert(now, name, record);
         self.tell_subscriptions();
@@ -218,7 +223,7 @@ impl ReliableTopic {
         self.with(now, name, |known, turn| known.set_rate(turn, rate));
     }
 
-    /// Runs `act` on the subscription of that name, with what a turn lends it.
+    /// Runs `act` on the named subscription. Returns `None` if it does not exist.
     fn with<T>(
         &mut self,
         now: Tick,
@@ -228,7 +233,7 @@ impl ReliableTopic {
         self.with_id(now, self.subscriptions.id(name)?, act)
     }
 
-    /// The same for a subscription known by its number, as completions and streams know it; it may have been removed since.
+    /// Runs `act` on the subscription with this id. Returns `None` if it has been removed.
     fn with_id<T>(
         &mut self,
         now: Tick,
@@ -249,7 +254,7 @@ impl ReliableTopic {
         Some(act(known, turn))
     }
 
-    /// The same for all of them.
+    /// Runs `act` on every subscription.
     fn with_each(
         &mut self,
         now: Tick,
@@ -310,7 +315,8 @@ impl ReliableTopic {
 }
 
 impl Dispatch for ReliableTopic {
-    /// Never asked for: messages for a log go there straight. What is dropped is answered.
+    /// Never called: publishes to a reliable topic go directly to the log. Dropping the batch sends
+    /// the publisher a response.
     fn publish(&mut self, batch: PublishBatch) {
         drop(batch);
     }
@@ -319,7 +325,7 @@ impl Dispatch for ReliableTopic {
         let (topic, write) = (Arc::clone(&self.topic), self.topic.writes.token());
         self.log.open_producer(id, move |result| {
             let opened = result.map(|opened| OpenedProducer { id, opened });
-            // A client that went away does not want the answer.
+            // The send fails only if the client has disconnected.
             let _ = reply.send(opened.map_err(|error| append_fault(&topic, &error)));
             drop(write);
         });
@@ -407,7 +413,8 @@ impl Dispatch for ReliableTopic {
         if let Err(fault) = self.check_saved(subscription, &claims) {
             return done(Err(fault));
         }
-        // What a client speaks of it has taken before.
+        // First record which deliveries the clients have received, since a settlement refers to one
+        // of them.
         self.on_drained(now);
         let outcomes = self.with(now, subscription, |known, turn| {
             claims.iter().map(|claim| known.settle(turn, claim)).collect()
@@ -439,7 +446,7 @@ impl Dispatch for ReliableTopic {
         self.with_each(now, |known, turn| {
             known.step(turn, Event::Purged { to });
         });
-        // In one record with the cursors, so that a crash knows of all of it or of nothing.
+        // Journal the purge in the same record as the cursors, so that it is atomic across a crash.
         let step = Step::Moved { cursor: to };
         self.progress.steps.push(ProgressRecord { subscription: SubscriptionId::PURGED, step });
         self.progress.waiting.push(Waiting::Moved(reply));
@@ -469,7 +476,8 @@ impl Dispatch for ReliableTopic {
         }
         let wall = Clock::wall();
         self.with_each(now, |known, turn| known.on_deadline(turn, wall));
-        // Reads that memory can serve complete at once, also those that these ones cause.
+        // Cached reads complete immediately and may trigger more reads, so repeat until none is
+        // left.
         let mut has_more = true;
         while has_more {
             has_more = false;
@@ -542,7 +550,7 @@ impl Dispatch for ReliableTopic {
     }
 
     fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription> {
-        // Whoever asks may have published a moment ago.
+        // Include messages that the caller published just before this request.
         self.on_tail(now);
         self.subscriptions.by_name().map(|known| known.describe(now)).collect()
     }

@@ -1,11 +1,10 @@
-//! Acks and failures of one turn, on their way to the journal.
+//! Batches the acks and delivery failures of one actor iteration and writes them to the journal.
 //!
-//! The engine has taken a step before it is journaled. When the journal cannot take the record,
-//! what it holds is no longer what we said; then all progress of the topic is stated again until
-//! that succeeds, and meanwhile nobody is told that an ack is safe.
+//! Progress is applied in memory before it is journaled. If a write fails, the topic's complete
+//! progress is rewritten ("restated") until that succeeds, and acks fail with a retryable error in
+//! the meantime.
 //!
-//! Law: an ack is answered with "done" only when a restart would know of it, in as far as the
-//! topic's durability promises.
+//! Invariant: an ack is confirmed only when it is as durable as the topic's sync mode promises.
 
 use super::super::TopicIdentity;
 use super::super::claim::Waiting;
@@ -17,31 +16,32 @@ use danube_core::{Fault, Offset, SubscriptionId, Tick};
 use danube_store::TopicLog;
 use std::sync::Arc;
 
-/// Pause before progress that could not be journaled is stated again.
+/// Delay before the topic's progress is rewritten after a failed journal write.
 const RESTATE_DELAY_MS: u64 = 1_000;
 
-/// Whether what the journal holds of this topic's progress is what we said.
+/// Whether the journal matches the topic's in-memory subscription progress.
 #[derive(Default)]
 enum Journaled {
     #[default]
     Yes,
-    /// A record was lost; everything is stated again at this time.
+    /// A journal write failed; all progress will be rewritten at this time.
     RestateAt(Tick),
-    /// The restatement is on its way.
+    /// The rewrite of all progress has been submitted and has not completed.
     Restating,
 }
 
-/// Collects a turn's progress and journals it.
+/// Collects subscription progress during one actor iteration and writes it to the journal.
 #[derive(Default)]
 pub(super) struct ProgressJournal {
     pub(super) steps: Vec<ProgressRecord>,
-    /// Who waits for these steps to be safe.
+    /// Responses to send once `steps` are durable.
     pub(super) waiting: Few<Waiting>,
     journaled: Journaled,
 }
 
 impl ProgressJournal {
-    /// Journals what was collected; `restate` gives all progress of the topic.
+    /// Writes the collected progress to the journal. `restate` returns the topic's complete
+    /// progress, for recovery from a failed write.
     pub(super) fn flush(
         &mut self,
         now: Tick,
@@ -55,12 +55,12 @@ impl ProgressJournal {
         if let Journaled::Yes = self.journaled {
             return record(topic, log, completions, steps, waiting);
         }
-        // The restatement carries these steps as well.
+        // The rewrite will include these steps.
         for waiting in waiting {
             waiting.answer(Err(lost(topic)));
         }
         let due = matches!(self.journaled, Journaled::RestateAt(tick) if tick <= now);
-        // Steps taken while a restatement is on its way are not in it: state it all once more.
+        // A rewrite that is already in progress lacks these steps, so schedule another.
         if !due {
             if matches!(self.journaled, Journaled::Restating) && !steps.is_empty() {
                 self.journaled = Journaled::RestateAt(now.after_ms(RESTATE_DELAY_MS));
@@ -78,13 +78,13 @@ impl ProgressJournal {
         });
     }
 
-    /// A record did not reach the journal.
+    /// Handles a failed journal write by scheduling a rewrite of all progress.
     pub(super) fn lost(&mut self, now: Tick, topic: &TopicIdentity) {
         tracing::error!(topic = %topic.name, "cannot journal the progress of subscriptions; acks are refused until it is stated again");
         self.journaled = Journaled::RestateAt(now.after_ms(RESTATE_DELAY_MS));
     }
 
-    /// The restatement reached the journal.
+    /// Resumes normal journaling after a successful rewrite of all progress.
     pub(super) fn restated(&mut self, topic: &TopicIdentity) {
         if let Journaled::Restating = self.journaled {
             tracing::info!(topic = %topic.name, "the progress of subscriptions is journaled again");
@@ -100,8 +100,8 @@ impl ProgressJournal {
     }
 }
 
-/// The same steps with what was finished one after the other put together. Finishing is a union of
-/// ranges, so within a run of such steps their order means nothing.
+/// Merges the finished offset ranges in each run of consecutive `Finished` steps of one
+/// subscription. The result is a union of ranges, so order within a run does not matter.
 fn together(steps: Vec<ProgressRecord>) -> Vec<ProgressRecord> {
     if steps.len() < 2 {
         return steps;
@@ -166,7 +166,8 @@ fn record(
         waiting.into_iter().for_each(|waiting| waiting.answer(answer.clone()));
         drop(write);
     });
-    // The acks of one frame are for many topics: those that have their turn next share the write.
+    // One client frame can carry acks for many topics. Yield first, so that their actors share this
+    // write.
     if let Some(wakeup) = wakeup {
         tokio::spawn(async move {
             tokio::task::yield_now().await;

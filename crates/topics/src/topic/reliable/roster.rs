@@ -1,17 +1,16 @@
-//! The subscriptions of one topic, by number and by name.
+//! The subscriptions of one topic, indexed by id and by name.
 //!
-//! Most topics have one, and a turn walks over all of them: so they lie side by side, and take no more room than they need.
-//!
-//! Law: numbers and names find the same subscriptions.
+//! Most topics have one subscription and every actor iteration visits all of them, so they are
+//! stored in a compact vector.
 
 use super::subscription::ReliableSubscription;
 use danube_core::small_map::SmallMap;
 use danube_core::{SubscriptionId, SubscriptionName};
 
-/// See the module documentation.
+/// The subscriptions of a reliable topic, indexed by id and by name.
 #[derive(Default)]
 pub(super) struct Roster {
-    /// In the order of their numbers.
+    /// Sorted by subscription id.
     all: Vec<ReliableSubscription>,
     ids: SmallMap<SubscriptionName, SubscriptionId>,
 }
@@ -25,7 +24,7 @@ impl Roster {
         &mut self.all
     }
 
-    /// All of them, in the order of their names.
+    /// Iterates over the subscriptions in name order.
     pub(super) fn by_name(&self) -> impl Iterator<Item = &ReliableSubscription> {
         self.ids.keys().filter_map(|name| self.get(name))
     }
@@ -42,7 +41,7 @@ impl Roster {
         self.place(id).ok().map(|at| &mut self.all[at])
     }
 
-    /// Takes in one whose name and number none has.
+    /// Adds a subscription. Its name and id must not be in use.
     pub(super) fn insert(&mut self, new: ReliableSubscription) {
         self.ids.insert(new.name.clone(), new.id);
         self.all.reserve_exact(self.all.is_empty().into());

@@ -1,8 +1,8 @@
-//! Drives the engine of one reliable subscription: performs what it decides, tells it what
-//! happened. No decision about a message is taken here.
+//! Drives the delivery state machine (the engine) of one reliable subscription: feeds it events and
+//! performs the effects that it returns.
 //!
-//! The driver keeps the bodies of messages that are fetched and neither finished nor evicted; the
-//! engine keeps to the byte budget.
+//! The engine makes all delivery decisions and enforces the memory budget. This driver holds the
+//! message bodies and the consumer streams.
 
 mod tasks;
 
@@ -38,22 +38,22 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes of one read.
+/// Maximum size of one log read, in bytes.
 const FETCH_BYTES_MAX: usize = 1 << 20;
-/// Failing messages that a description tells of.
+/// Maximum number of failing messages listed in a subscription's description.
 const FAILING_LEN_MAX: usize = 20;
-/// How long a consumer may be without a stream before its key filters no longer count. Until then
-/// a KeyShared subscription holds the messages that only this consumer wants; after it they match
-/// nobody and are skipped.
+/// How long a disconnected consumer's key filters stay in effect. Until then, a KeyShared
+/// subscription holds back messages that match only that consumer; afterwards it skips them.
 const ABSENCE_MAX_MS: u64 = 300_000;
 
 thread_local! {
-    /// Room for the effects of a step, empty between steps. That of the thread is in the processor's caches, which that of one
-    /// among thousands of subscriptions would not be.
+    /// Reusable buffer for the engine's effects, empty between steps. It is per thread rather than
+    /// per subscription so that it stays in the CPU cache.
     static EFFECTS: Cell<Vec<Effect>> = const { Cell::new(Vec::new()) };
 }
 
-/// What a turn of the actor lends to its subscriptions, and what it collects from them.
+/// The context that the topic actor passes to its subscriptions during one loop iteration (a turn),
+/// including the buffers for their output.
 pub(super) struct Turn<'a> {
     pub(super) now: Tick,
     pub(super) topic: &'a Arc<TopicIdentity>,
@@ -62,50 +62,53 @@ pub(super) struct Turn<'a> {
     pub(super) completions: &'a Completions,
     /// Progress to journal at the end of the turn.
     pub(super) steps: &'a mut Vec<ProgressRecord>,
-    /// Who waits for that.
+    /// Responses to send once `steps` are durable.
     pub(super) waiting: &'a mut Few<Waiting>,
-    /// Dead letters to send after that.
+    /// Dead letters to write after `steps` have been submitted.
     pub(super) letters: &'a mut Vec<Letter>,
 }
 
-/// One reliable subscription: its engine and what the engine's words refer to.
+/// One reliable subscription: its delivery state machine, consumer streams and fetched message
+/// bodies.
 pub(super) struct ReliableSubscription {
     pub(super) id: SubscriptionId,
     pub(super) name: SubscriptionName,
-    /// Where it began.
+    /// The offset at which the subscription started when it was created.
     pub(super) start: Offset,
     pub(super) kind: SubscriptionType,
     pub(super) engine: Subscription,
     policy: FailurePolicy,
     window_max: u32,
-    /// What the window becomes when a native consumer opens its stream; `None` where somebody set
-    /// the window.
+    /// The in-flight limit to apply when a native-protocol consumer opens a stream. `None` if the
+    /// subscription has an explicit limit.
     native_window: Option<u32>,
     streams: SmallMap<ConsumerId, ConsumerQueue>,
-    /// Attached consumers without a stream, and when they are given up.
+    /// Attached consumers without an open stream, and the time at which each is detached.
     absent: SmallMap<ConsumerId, Tick>,
     bodies: Bodies,
-    /// The answer to a fetch that memory had, until the turn takes it in.
+    /// A batch that was read from the log's cache and has not yet been passed to the engine.
     cached: Option<ReadBatch>,
     pub(super) envelope: Arc<Envelope>,
-    /// Consumers for whom deliveries of this step are put aside.
+    /// Consumers that have deliveries staged in the current step and not yet pushed to their
+    /// streams.
     filled: Few<ConsumerId>,
     generation: u64,
     watch: Watch,
     metrics: SubscriptionMetrics,
-    /// The first unfinished message, once its age is known or asked for.
+    /// Offset of the oldest unfinished message, once its publish time is known or is being read.
     oldest: Option<Offset>,
     traced: Deliveries,
-    /// The tombstones that the engine was told of.
+    /// The task cancellations that have been applied to the engine.
     cancelled: Tombstones,
-    /// Whether it was told that messages may go out of order.
+    /// Whether out-of-order delivery has been enabled in the engine.
     reorders: bool,
-    /// What workers have not taken, and when it goes to others.
+    /// Deliveries queued for busy workers, as (consumer, ticket), and the time at which they are
+    /// reassigned.
     stranded: Option<(Tick, Vec<(ConsumerId, u64)>)>,
 }
 
 impl ReliableSubscription {
-    /// A subscription as the catalog has it, resumed from what the log knows of it.
+    /// Builds a subscription from its catalog record and the progress stored in the log.
     pub(super) fn load(
         deps: &TopicDeps,
         topic: &TopicIdentity,
@@ -155,7 +158,7 @@ impl ReliableSubscription {
         }
     }
 
-    /// Whether `consumer` may attach now with subscription type `kind`.
+    /// Checks whether `consumer` may attach now with subscription type `kind`.
     pub(super) fn admit(
         &self,
         now: Tick,
@@ -188,7 +191,7 @@ impl ReliableSubscription {
         self.step(turn, Event::Attached { consumer, key_filters });
     }
 
-    /// Nobody is connected, so the engine can be started again as another type.
+    /// Restarts the engine with another subscription type. No consumer may be connected.
     fn become_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
         self.kind = kind;
         self.bodies.clear();
@@ -205,7 +208,7 @@ impl ReliableSubscription {
         self.follow_queue(turn);
     }
 
-    /// Opens the consumer's stream; one it had before ends.
+    /// Opens a delivery stream for the consumer and ends its previous stream, if any.
     pub(super) fn open(
         &mut self,
         turn: &mut Turn<'_>,
@@ -218,7 +221,7 @@ impl ReliableSubscription {
                 "subscription `{}`: the consumer opened another stream, which replaces this one",
                 self.name
             ))));
-            // A worker keeps what it has taken.
+            // A worker keeps the tasks that it received on the old stream.
             let is_worker = matches!(wire, Wire::Native { concurrency: Some(_), .. });
             events.extend(
                 is_worker.then(|| Event::Drained { consumer, count: replaced.take_drained() }),
@@ -246,7 +249,7 @@ impl ReliableSubscription {
         self.step_all(turn, events);
         if let (Wire::Native { in_flight_max, .. }, Some(window_max)) = (wire, self.native_window) {
             self.window_max = match in_flight_max {
-                // Who says nothing of it leaves it so.
+                // A consumer that requests no limit does not lower the current one.
                 Some(max) => *self.native_window.insert(max.get()),
                 None => self.window_max.max(window_max),
             };
@@ -281,7 +284,7 @@ impl ReliableSubscription {
         }
     }
 
-    /// Takes in what a client says of messages that it was given.
+    /// Applies a client's ack, nack or other settlement to a range of delivered messages.
     pub(super) fn settle(&mut self, turn: &mut Turn<'_>, claim: &Claim) -> Outcome {
         if claim.attempt.is_none() && !self.hears(turn, claim) {
             return Outcome { stale: vec![claim.first], held_ms: None };
@@ -298,7 +301,8 @@ impl ReliableSubscription {
                     acked += u64::from(matches!(answer, Answer::Taken));
                     traced.end(offset, "ack");
                 }
-                // What is nacked may be out again already; the note of it came before that.
+                // A nacked message may already be redelivered; its trace span was ended by the
+                // nack's `Note`.
                 _ => {}
             }
             outcome.add(offset, answer);
@@ -314,7 +318,7 @@ impl ReliableSubscription {
         self.streams.get(&key.consumer).filter(|queue| queue.generation() == key.generation)
     }
 
-    /// Ends all streams, because the topic stops.
+    /// Ends all consumer streams with the given reason.
     pub(super) fn end_streams(&mut self, end: &Ended) {
         std::mem::take(&mut self.streams).values().for_each(|queue| queue.end(end.clone()));
     }
@@ -327,7 +331,7 @@ impl ReliableSubscription {
         self.step(turn, event);
     }
 
-    /// Takes in what was fetched from memory; whether there was something.
+    /// Passes a pending cached read to the engine. Returns whether there was one.
     pub(super) fn take_cached(&mut self, turn: &mut Turn<'_>) -> bool {
         self.cached.take().map(|batch| self.fetched(turn, Ok(batch))).is_some()
     }
@@ -345,7 +349,8 @@ impl ReliableSubscription {
         self.step(turn, event);
     }
 
-    /// Keeps the bodies of what was read; `None` if it cannot be used.
+    /// Parses a batch from the log and stores its bodies. Returns the engine's items and the next
+    /// offset, or `None` if the read or the parsing failed.
     fn take_in(
         &mut self,
         turn: &mut Turn<'_>,
@@ -358,7 +363,7 @@ impl ReliableSubscription {
                 return None;
             }
         };
-        // Making a key costs an allocation, so neighbours share theirs.
+        // Consecutive messages with the same key share one allocation.
         let (by_key, is_fair) = (self.kind == SubscriptionType::KeyShared, self.engine.is_fair());
         let (mut key, mut reorders, mut has_trees) = (Arc::<str>::default(), false, false);
         let mut items = Vec::with_capacity(batch.records.len());
@@ -379,7 +384,7 @@ impl ReliableSubscription {
                     items.push(Item { offset, key: Arc::clone(&key), len, task });
                     bodies.push((offset, record));
                 }
-                // The checksum held, so this is a record of a version we do not know.
+                // The checksum was valid, so the record has an unknown format version.
                 Err(error) => {
                     tracing::error!(topic = %turn.topic.name, %offset, %error, "cannot read a record of the log; delivery stops before it");
                     return None;
@@ -390,7 +395,8 @@ impl ReliableSubscription {
             turn.signals.mark(Mark::Trees);
         }
         if reorders && !self.reorders {
-            // It has not passed the entrance of this topic: it was replayed, or the topic is a branch.
+            // The message bypassed this topic's admission checks: it was replayed, or the topic is
+            // a branch.
             turn.signals.mark(Mark::Reorders);
             self.follow_queue(turn);
         }
@@ -415,7 +421,7 @@ impl ReliableSubscription {
         }
     }
 
-    /// Brings policy and window up to what the catalog has.
+    /// Applies the failure policy and the in-flight limit from the catalog record.
     pub(super) fn follow(&mut self, turn: &mut Turn<'_>, record: &danube_catalog::Subscription) {
         if let Some(policy) = &record.failure_policy
             && *policy != self.policy
@@ -439,27 +445,28 @@ impl ReliableSubscription {
         self.step(turn, Event::RateChanged(per_second));
     }
 
-    /// Gives the subscription a window of its own.
+    /// Sets an explicit in-flight limit, which overrides the protocol defaults.
     fn set_window(&mut self, turn: &mut Turn<'_>, window_max: u32) {
         (self.window_max, self.native_window) = (window_max, None);
         self.step(turn, Event::WindowChanged(window_max));
     }
 
-    /// Puts the cursor; answers where it was. What waits in the streams becomes void by that.
+    /// Moves the cursor and returns its previous position. Deliveries queued in consumer streams
+    /// are cancelled.
     pub(super) fn seek(&mut self, turn: &mut Turn<'_>, to: Offset) -> Offset {
         let old = self.engine.progress().cursor();
         self.step(turn, Event::Seek { to });
-        // What was cancelled stays so.
+        // Reapply the cancellations, so that cancelled tasks are not delivered after the seek.
         let cancelled = std::mem::take(&mut self.cancelled);
         self.cancel(turn, &cancelled, |_, _| ());
-        // Offsets without messages are no backlog, on whichever side of them it was before.
+        // Report the gaps again, so that offsets without a message do not count as backlog.
         self.tell_gaps(turn, to);
         self.traced.end_all("seek");
         self.tell_terms();
         old
     }
 
-    /// Nothing below this is delivered any more.
+    /// Returns the cursor: no message below this offset will be delivered again.
     pub(super) fn cursor(&self) -> Offset {
         self.engine.progress().cursor()
     }
@@ -470,7 +477,8 @@ impl ReliableSubscription {
         own.chain(self.stranded.as_ref().map(|it| it.0)).chain(self.absent.values().copied()).min()
     }
 
-    /// Looks whether it stands still without a reason that anybody could remove; tells if so.
+    /// Checks whether delivery has stalled although it could proceed, and if so logs an error and
+    /// counts it.
     pub(super) fn watch(&mut self, turn: &Turn<'_>) {
         self.note_stranded(turn.now);
         let Some(alarm) = self.watch.look(turn.now, self.engine.stall(turn.now)) else { return };
@@ -495,7 +503,7 @@ impl ReliableSubscription {
         }
     }
 
-    /// Brings the gauges up to date.
+    /// Updates the subscription's gauges and returns its statistics.
     pub(super) fn measure(&mut self, turn: &Turn<'_>) -> Stats {
         let stats = self.engine.stats(turn.now);
         self.metrics.measure(&stats);
@@ -513,7 +521,8 @@ impl ReliableSubscription {
         stats
     }
 
-    /// Asks the log when the first unfinished message was published; nobody may have fetched it.
+    /// Starts reading the oldest unfinished message from the log, to obtain its publish time for
+    /// the age metric.
     fn read_first(&self, turn: &Turn<'_>, from: Offset) {
         let (completions, subscription) = (turn.completions.clone(), self.id);
         turn.log.read(from, limit(1), move |result| {
@@ -521,7 +530,8 @@ impl ReliableSubscription {
         });
     }
 
-    /// Takes in what the log said; an error is told where the message is fetched.
+    /// Updates the oldest-message metric from a log read. Errors are ignored here; fetching the
+    /// message reports them.
     pub(super) fn first_read(&mut self, from: Offset, result: Result<ReadBatch, ReadError>) {
         let first = result.ok().and_then(|batch| batch.records.into_iter().next());
         let record = first.and_then(|(_, bytes)| Record::parse(bytes).ok());
@@ -551,24 +561,25 @@ impl ReliableSubscription {
         }
     }
 
-    /// Whether a consumer has an open stream, and how many messages it holds.
+    /// Returns whether the consumer has an open stream, and how many messages are in flight to it.
     pub(super) fn consumer(&self, consumer: ConsumerId) -> (bool, u64) {
         (self.streams.contains_key(&consumer), self.engine.held_by(consumer))
     }
 
-    /// What a message touches.
+    /// Returns the cache lines that delivering a message accesses, for prefetching.
     pub(super) fn lines(&self) -> impl Iterator<Item = Lines> {
         let own = [Lines::of(self), Lines::of(self.name.as_str()), self.metrics.lines()];
         let stream = self.streams.values().take(1).flat_map(ConsumerQueue::lines);
         own.into_iter().chain(self.engine.lines()).chain(stream)
     }
 
-    /// Consumers with an open stream.
+    /// Returns the number of consumers with an open stream.
     pub(super) fn connected(&self) -> u64 {
         self.streams.len() as u64
     }
 
-    /// Everything a restart must know, as records that replace all earlier ones.
+    /// Returns the subscription's complete progress, as journal records that supersede all earlier
+    /// ones.
     pub(super) fn restate(&self) -> impl Iterator<Item = ProgressRecord> {
         let subscription = self.id;
         self.engine
@@ -578,7 +589,7 @@ impl ReliableSubscription {
             .map(move |step| ProgressRecord { subscription, step })
     }
 
-    /// Tells the engine of offsets from `from` on that no message has.
+    /// Reports to the engine the offset ranges at or after `from` that contain no messages.
     pub(super) fn tell_gaps(&mut self, turn: &mut Turn<'_>, from: Offset) {
         for Range { start: first, end } in turn.log.gaps() {
             if end > from {
@@ -587,7 +598,7 @@ impl ReliableSubscription {
         }
     }
 
-    /// Takes one step and performs what it decides.
+    /// Passes one event to the engine and performs the resulting effects.
     pub(super) fn step(&mut self, turn: &mut Turn<'_>, event: Event) -> Answer {
         let mut effects = EFFECTS.take();
         let answer = self.engine.step(turn.now, event, &mut effects);
@@ -595,7 +606,8 @@ impl ReliableSubscription {
         answer
     }
 
-    /// The same for events between which nothing is to be delivered.
+    /// Passes several events to the engine, with no deliveries between them, and performs the
+    /// resulting effects.
     fn step_all(&mut self, turn: &mut Turn<'_>, events: impl IntoIterator<Item = Event>) {
         let mut effects = EFFECTS.take();
         self.engine.step_all(turn.now, events, drop, &mut effects);
@@ -611,7 +623,7 @@ impl ReliableSubscription {
         self.push_filled(turn);
     }
 
-    /// Sends off what was put aside for each consumer, together.
+    /// Pushes each consumer's staged deliveries to its stream as one batch.
     fn push_filled(&mut self, turn: &mut Turn<'_>) {
         for consumer in std::mem::take(&mut self.filled) {
             let Some(queue) = self.streams.get_mut(&consumer) else { continue };
@@ -622,7 +634,7 @@ impl ReliableSubscription {
         }
     }
 
-    /// Does what was decided. `wall` is the time of day, once somebody has asked for it.
+    /// Performs one engine effect. `wall` caches the wall-clock time, which is read on first use.
     fn perform(&mut self, turn: &mut Turn<'_>, effect: Effect, wall: &mut Option<WallMs>) {
         match effect {
             Effect::Fetch { from, max } => self.fetch(turn, from, max),
@@ -635,7 +647,7 @@ impl ReliableSubscription {
                 }
             }
             Effect::Void { consumer, ticket } => {
-                // It may be one of those put aside.
+                // The delivery to cancel may still be staged.
                 self.push_filled(turn);
                 if let Some(queue) = self.streams.get(&consumer) {
                     queue.void(ticket);

@@ -1,7 +1,8 @@
-//! What a reliable topic does for tasks beyond delivering them: it tells all its subscriptions the same, and bounds what they
-//! keep together.
+//! Task queue operations that span all subscriptions of a reliable topic: cancellation, inspection,
+//! and the limit on saved task state.
 //!
-//! Law: all checkpoints of a topic fit into one frame of the journal, with room to spare; that is how a topic moves.
+//! Invariant: all checkpoints of a topic fit into one journal frame, because moving a topic
+//! transfers them that way.
 
 use super::super::claim::{Claim, Verdict, Waiting};
 use super::super::dispatch::Dispatch;
@@ -20,13 +21,15 @@ use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, Tick};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Bytes of the checkpoints, answers and reasons of one topic's unfinished tasks.
+/// Maximum total size of the checkpoints, resume answers and park reasons of a topic's unfinished
+/// tasks, in bytes.
 const SAVED_BYTES_MAX: usize = 16 << 20;
-/// Counts of interrupted deliveries that nobody has asked for.
+/// Maximum number of revoked-delivery counts kept until a cancelling call collects them.
 const INTERRUPTED_MAX: usize = 1_024;
 
 impl ReliableTopic {
-    /// A new mark holds for all subscriptions, also for those that are made later.
+    /// Journals newly set task feature flags and applies them to all subscriptions. Later
+    /// subscriptions inherit them.
     pub(super) fn note_marks(&mut self, now: Tick) {
         for mark in Mark::ALL {
             if self.signals.has(mark) && !std::mem::replace(&mut self.marks[mark as usize], true) {
@@ -38,7 +41,7 @@ impl ReliableTopic {
     }
 
     pub(super) fn on_tombstones(&mut self, now: Tick, cancelled: &Tombstones) {
-        // A task may be cancelled by its name a moment after it was published.
+        // The cancellation may refer to a task that was published a moment ago.
         self.on_tail(now);
         self.cancelled = cancelled.clone();
         let mut counts = std::mem::take(&mut self.interrupted);
@@ -136,8 +139,9 @@ impl ReliableTopic {
         seen
     }
 
-    /// Refuses claims that would have more kept than there is room for. Who replaces a checkpoint by no longer one, or resumes with a
-    /// word, is never refused for that: it is how room is made.
+    /// Rejects settlements that would exceed the limits on saved task state. Replacing a checkpoint
+    /// with one that is no larger, or resuming with a short answer, is always allowed, because that
+    /// is how clients free space.
     pub(super) fn check_saved(
         &self,
         subscription: &SubscriptionName,

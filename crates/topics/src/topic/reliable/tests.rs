@@ -1,4 +1,4 @@
-//! Tests of a subscription's driver on its own.
+//! Tests of the subscription driver without a topic actor.
 
 use super::*;
 use crate::topics::tests::standalone;
@@ -32,7 +32,7 @@ async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
     let identity = handle.identity();
     topics.drain(identity.id, Drain::Unload).await;
 
-    // The same subscription with a driver of our own, which never hears what it has read.
+    // Load the same subscription into a separate driver whose log reads never complete.
     let view = deps.catalog.view();
     let record = view.topic(&topic).and_then(|t| t.subscriptions.get(&subscription));
     let record = record.expect("attached");

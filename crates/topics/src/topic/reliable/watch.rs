@@ -1,36 +1,35 @@
-//! The watch against the silent stall: after each turn the engine is asked whether it stands still
-//! though it could move, and if so somebody hears why.
+//! Rate-limits reports of a stalled subscription: one that delivers nothing although it could.
 //!
-//! What counts as a stall is the engine's business; here is only how often it is told. Law: one
-//! line and one count when a stall begins, and again each [`REMIND_MS`] while it lasts.
+//! The engine decides what counts as a stall. It is reported when it begins, and then at most once
+//! per [`REPORT_INTERVAL_MS`].
 
 use danube_core::Tick;
 use danube_core::delivery::Why;
 use std::fmt;
 
-/// How long a stall lasts before it is told once more, in milliseconds.
+/// Minimum time between two stall reports for one subscription, in milliseconds.
 const REMIND_MS: u64 = 60_000;
 
-/// What the watch has told of one subscription.
+/// Tracks whether one subscription is stalled and when that was last reported.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     stall: Option<Stall>,
-    /// When the last stall was told, also after it is over.
+    /// When a stall was last reported. Kept after the stall ends.
     told: Option<Tick>,
 }
 
-/// A stall that lasts.
+/// A stall that is still in progress.
 #[derive(Debug)]
 struct Stall {
     since: Tick,
 }
 
-/// What is to be told of a stall.
+/// A report of a stalled subscription, for the broker's log.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Alarm {
-    /// The reason, in words.
+    /// The cause of the stall.
     pub(super) why: Why,
-    /// How long it has been seen to stall, in milliseconds.
+    /// Time since the stall was first observed, in milliseconds.
     pub(super) for_ms: u64,
 }
 
@@ -46,14 +45,14 @@ impl fmt::Display for Alarm {
 }
 
 impl Watch {
-    /// Takes in what the engine says of itself; answers what is to be told now, if anything is.
+    /// Records whether the subscription is stalled now. Returns an alarm if a report is due.
     pub(super) fn look(&mut self, now: Tick, stall: Option<Why>) -> Option<Alarm> {
         let Some(why) = stall else {
             self.stall = None;
             return None;
         };
         let since = self.stall.get_or_insert(Stall { since: now }).since;
-        // One that comes and goes is not told at each coming.
+        // Rate-limit intermittent stalls too.
         if self.remind_at().is_some_and(|at| now < at) {
             return None;
         }
@@ -61,8 +60,8 @@ impl Watch {
         Some(Alarm { why, for_ms: now.0.saturating_sub(since.0) })
     }
 
-    /// When to look again though nothing happens, if `overdue_at` is when the engine would find
-    /// itself stalled.
+    /// Returns when to check for a stall again if no event arrives. `overdue_at` is when the
+    /// engine's pending operation times out.
     pub(super) fn next_deadline(&self, overdue_at: Option<Tick>) -> Option<Tick> {
         match self.stall {
             Some(_) => self.remind_at(),

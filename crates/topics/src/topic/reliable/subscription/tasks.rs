@@ -1,5 +1,5 @@
-//! What the driver of a subscription does for tasks: it tells the engine what the topic has decided and what a message asks,
-//! and sends along what was saved.
+//! Task queue support in a subscription's driver: passes queue policy, cancellations and task
+//! options to the engine, and adds saved checkpoints to deliveries.
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::{Claim, Mark, TopicIdentity, Verdict};
@@ -13,11 +13,11 @@ use danube_wire::record::Record;
 use danube_wire::record::header::POISON_POLICY;
 use std::sync::Arc;
 
-/// How long a task waits for a worker that is busy while another is free, in milliseconds.
+/// How long a task stays queued for a busy worker while another worker is free, in milliseconds.
 const STRANDED_MS: u64 = 50;
 
 impl ReliableSubscription {
-    /// Brings the engine up to what the topic says of its tasks.
+    /// Applies the topic's task queue policy and feature flags to the engine.
     pub(in crate::topic::reliable) fn follow_queue(&mut self, turn: &mut Turn<'_>) {
         let policy = Arc::clone(&turn.topic.settings.load().queue);
         let begins = !self.reorders && (policy.reorders() || turn.signals.has(Mark::Reorders));
@@ -31,7 +31,8 @@ impl ReliableSubscription {
         self.step_all(turn, events.into_iter().flatten());
     }
 
-    /// Whether a claim counts that names no delivery. The first extension has leases begin on the topic.
+    /// Returns whether to accept a settlement that does not identify its delivery attempt. The
+    /// first lease extension also enables leases on the topic.
     pub(super) fn hears(&mut self, turn: &mut Turn<'_>, claim: &Claim) -> bool {
         if matches!(claim.verdict, Verdict::Report(_)) {
             turn.signals.mark(Mark::Leases);
@@ -43,7 +44,8 @@ impl ReliableSubscription {
         claim.connection.is_none() || !self.engine.is_superseded(claim.first, is_own)
     }
 
-    /// Applies the tombstones that are new; `tell` hears how many deliveries each takes away.
+    /// Applies new task cancellations. Calls `on_revoked` with the root of each cancelled task tree
+    /// and the number of deliveries revoked.
     pub(in crate::topic::reliable) fn cancel(
         &mut self,
         turn: &mut Turn<'_>,
@@ -60,7 +62,7 @@ impl ReliableSubscription {
         }
     }
 
-    /// What a message asks of this queue. A dead letter asks nothing.
+    /// Returns the task options in a message's attributes. Those of a dead letter are ignored.
     pub(super) fn task(&self, record: &Record) -> Option<Box<Task>> {
         let mut task = record.task().filter(|_| record.attribute(POISON_POLICY).is_none())?;
         task.is_cancelled =
@@ -85,13 +87,16 @@ impl ReliableSubscription {
     }
 }
 
-/// A tree that is named after a task has that task, too.
+/// Builds the event that cancels a task tree. If `root` is the id of a task in this topic, that
+/// task is cancelled too.
 fn cancellation(topic: &TopicIdentity, root: &Arc<str>) -> Event {
     let itself = root.parse::<TaskId>().ok().filter(|id| id.topic == topic.name);
     Event::Cancelled { root: Arc::clone(root), offset: itself.map(|id| id.offset) }
 }
 
-/// A message with its checkpoint and its answer. One that is too long for a client would break its stream again and again.
+/// Returns the message with its saved checkpoint and resume answer attached. Omits them if the
+/// result would exceed the message size limit, because it would break the client's stream on every
+/// redelivery.
 pub(super) fn with_saved(
     topic: &TopicIdentity,
     offset: Offset,
