@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
-/// Where a broker listens.
+/// The socket addresses on which a broker listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Addresses {
-    /// For clients (gRPC), and for administrators unless they have an address of their own.
+    /// The gRPC address for clients. It also serves the admin API unless that has its own address.
     pub broker: SocketAddr,
-    /// For administrators (gRPC).
+    /// The gRPC address of the admin API.
     pub admin: SocketAddr,
-    /// For people and Prometheus (HTTP).
+    /// The HTTP address of the web console and the Prometheus metrics.
     pub http: SocketAddr,
 }

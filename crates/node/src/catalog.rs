@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long the leader may take to say which topics there are.
+/// How long to wait for the local replica to catch up with the leader before reporting a topic as
+/// missing.
 const LEARN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads and changes the catalog on behalf of one broker. Cheap to clone.
@@ -102,10 +103,11 @@ impl CatalogClient {
         self.0.reconciled.send_replace(revision);
     }
 
-    /// Whether every broker that may come to read the log knows the steps of tasks.
+    /// Checks that the cluster's format level allows task records in the log, so that every broker
+    /// can read them.
     ///
     /// # Errors
-    /// `Precondition`, while a cluster is at the level of an earlier version.
+    /// `Precondition` if the cluster is still at an earlier format level.
     pub fn check_tasks(&self) -> Result<(), Fault> {
         if !self.in_cluster() || self.view().level() >= TASKS_LEVEL {
             return Ok(());
@@ -116,15 +118,16 @@ impl CatalogClient {
         )))
     }
 
-    /// Asks the leader before this broker says that there is no such topic: another one may have made it a moment ago. Without a
-    /// quorum none was made, so that is not waited for long.
+    /// Catches up with the catalog leader if the topic is not in the local replica, since another
+    /// broker may have just created it. The wait is short, because without a quorum no topic can
+    /// have been created.
     pub async fn learn_of(&self, name: &TopicName) {
         if self.in_cluster() && self.view().partitions(name).is_empty() {
             let _ = tokio::time::timeout(LEARN_TIMEOUT, self.meta().catch_up()).await;
         }
     }
 
-    /// Waits until something holds of the catalog.
+    /// Waits until the predicate `holds` is true of the local replica.
     pub async fn until(&self, holds: impl Fn(&Catalog) -> bool) {
         let mut revisions = self.watch();
         while !holds(&self.view()) {
@@ -134,7 +137,8 @@ impl CatalogClient {
         }
     }
 
-    /// What holds for a topic, with all layers resolved. Topics that are alike and come one after the other share it.
+    /// Returns a topic's effective settings, with all defaults and overrides resolved. Consecutive
+    /// calls with equal results share one allocation.
     pub fn settings(
         &self,
         catalog: &Catalog,
@@ -147,10 +151,10 @@ impl CatalogClient {
         Arc::clone(last.get_or_insert_with(|| Arc::new(settings)))
     }
 
-    /// The topic, or the partitions of it, that `name` stands for.
+    /// Returns the partitions of the topic `name`, or the topic itself if it is not partitioned.
     ///
     /// # Errors
-    /// `NotFound` when there are none.
+    /// `NotFound` if the topic does not exist.
     pub fn partitions(&self, name: &TopicName) -> Result<Vec<TopicName>, Fault> {
         let partitions = self.view().partitions(name);
         if partitions.is_empty() {

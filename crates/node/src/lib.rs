@@ -1,7 +1,7 @@
 //! Broker-local services that the other parts of the broker build on: the catalog client, remote
 //! storage of the log, and this broker's availability. Nothing here knows a loaded topic or a client.
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod addresses;
@@ -21,6 +21,6 @@ pub use rejoin::mark_alive;
 
 use std::time::Duration;
 
-/// How long a call waits for a topic before it answers "try again". Official clients set no
-/// deadline of their own, so every call must end by itself.
+/// How long a request waits for a topic before it fails with a retryable error. The upstream
+/// clients set no deadline, so the broker must bound every call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,22 +1,24 @@
 //! Settings of the local log.
 
-/// How the journal writes.
+/// Group commit, fsync, rotation and cache settings of the local log.
 #[derive(Debug, Clone)]
 pub struct StorageOptions {
-    /// Longest time that writes which are not alone wait for more to come with them, in
-    /// milliseconds. 0: what comes while a group is written is the next one, and none waits.
+    /// Longest time that concurrent writes wait to be batched into one group commit, in
+    /// milliseconds. With 0 they never wait: writes that arrive during one commit form the next.
     pub flush_interval_ms: u64,
-    /// Most bytes of one group commit.
+    /// Maximum size of one group commit, in bytes.
     pub flush_max_batch_bytes: u64,
-    /// Longest time that what was acknowledged before a sync stays without one, in milliseconds:
-    /// what a power loss may take of `async` and `os_cache_flush` topics. 0 leaves it to the
+    /// Longest time that an acknowledged write stays without an fsync, in milliseconds. This bounds
+    /// what `async` and `os_cache_flush` topics lose in a power failure. 0 leaves syncing to the
     /// operating system.
     pub sync_interval_ms: u64,
-    /// Size at which a journal file is closed and the next one begun, in bytes.
+    /// Size at which the journal rotates to a new file, in bytes.
     pub journal_file_bytes: u64,
-    /// Bytes of older messages that stay on this disk where a shared store has them too; 0: all.
+    /// Maximum bytes of older messages kept on the local disk once they are in remote storage. 0
+    /// keeps all.
     pub local_bytes_max: u64,
-    /// Bytes of the others that are kept on this disk once somebody has read them.
+    /// Size of the disk cache for offloaded messages that are read back from remote storage, in
+    /// bytes.
     pub history_cache_bytes: u64,
     /// Memory for recent messages of all topics together, in bytes.
     pub cache_bytes: u64,

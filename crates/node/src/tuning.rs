@@ -1,8 +1,7 @@
-//! The log on this broker's own disk, kept as the catalog says (`ctl cluster wal`).
+//! Applies the cluster's WAL settings (`ctl cluster wal`) to this broker's local log: rotation,
+//! sync interval and local retention.
 //!
-//! One task owns this. The store and the shipping do the work; here it is decided what holds, and when.
-//!
-//! Law: what this broker's own configuration sets to another value than the default holds, whatever the catalog says.
+//! A non-default value in the broker's own configuration overrides the catalog's.
 
 use crate::CatalogClient;
 use crate::options::StorageOptions;
@@ -28,11 +27,12 @@ pub struct LogTuner {
     pub data_dir: PathBuf,
 }
 
-/// How often ages are looked at unless somebody says otherwise.
+/// Default interval between checks of time-based rotation and retention.
 const CHECK_INTERVAL_MINUTES: u64 = 5;
 const MINUTE_MS: u64 = 60_000;
 
-/// Follows the catalog for as long as there is a broker; tells what stays on `disk`.
+/// Starts the task that applies the catalog's WAL settings until `tuner` is dropped. Returns a
+/// channel with the local retention limits.
 pub fn start(
     tuner: &Arc<LogTuner>,
     disk: Option<Arc<AwayDisk>>,
@@ -40,7 +40,8 @@ pub fn start(
     let (retention, told) = watch::channel(LocalRetention::default());
     let mut keeper = Keeper { disk, retention, file: FileAge::default(), closed: 0 };
     let mut revisions = tuner.catalog.watch();
-    // At once: files that have left would begin to come back otherwise.
+    // Apply the settings immediately; otherwise offloaded segments would start to be downloaded
+    // again.
     let mut set = keeper.follow(tuner);
     let tuner = Arc::downgrade(tuner);
     tokio::spawn(async move {
@@ -52,7 +53,7 @@ pub fn start(
             let (Some(tuner), Ok(_)) = (tuner.upgrade(), revisions.has_changed()) else {
                 return;
             };
-            // With many topics the store's figures take a while.
+            // Computing the log's statistics can be slow with many topics.
             let checked = tokio::task::spawn_blocking(move || (keeper.check(&tuner), keeper));
             let Ok(checked) = checked.await else { return };
             (set, keeper) = checked;
@@ -70,12 +71,13 @@ struct Keeper {
 }
 
 impl Keeper {
-    /// Has hold what is set now, and returns that.
+    /// Applies the catalog's current WAL settings and returns them.
     fn follow(&self, tuner: &LogTuner) -> Wal {
         let (set, own) = (tuner.catalog.view().wal(), &tuner.options);
         tuner.store.tune(tuning(own, set));
         let retention = retention(own, set, Clock::wall());
-        // Where all may stay, what is read is on its way back to this disk anyway.
+        // With unlimited local retention, offloaded segments are restored to this disk and need no
+        // cache.
         if let Some(disk) = self.disk.as_ref().filter(|_| retention.is_limited()) {
             disk.cache_at(tuner.data_dir.join("history.cache"), own.history_cache_bytes);
         }
@@ -83,7 +85,8 @@ impl Keeper {
         set
     }
 
-    /// The same, and does what has become due with time.
+    /// Applies the current WAL settings, rotates the journal if its file is too old, and returns
+    /// the settings.
     fn check(&mut self, tuner: &LogTuner) -> Wal {
         let set = self.follow(tuner);
         if set == Wal::default() {
@@ -93,7 +96,8 @@ impl Keeper {
         if self.file.is_over(set.rotate_max_hours, stats.rotations, tuner.clock.now()) {
             tuner.store.rotate();
         }
-        // A file leaves only once a stored state names it, and an idle log stores none by itself.
+        // A segment can be offloaded only after a remote checkpoint lists it, and an idle log
+        // uploads no checkpoint on its own.
         let closed = stats.files_sealed + stats.files_compacted;
         if std::mem::replace(&mut self.closed, closed) != closed
             && let Some(states) = tuner.storage.states()
@@ -126,7 +130,7 @@ fn retention(own: &StorageOptions, set: Wal, now: WallMs) -> LocalRetention {
     }
 }
 
-/// Since when the journal is written to the same file, as far as checks have seen.
+/// Tracks the age of the current journal file, as observed by the periodic checks.
 #[derive(Default)]
 struct FileAge {
     rotations: u64,
@@ -134,7 +138,8 @@ struct FileAge {
 }
 
 impl FileAge {
-    /// Whether that is `hours` or more; it is counted anew then.
+    /// Returns whether the current journal file is at least `hours` old, and if so restarts the
+    /// timer.
     fn is_over(&mut self, hours: Option<u64>, rotations: u64, now: Tick) -> bool {
         let age_hours = now.0.saturating_sub(self.since_ms) / (60 * MINUTE_MS);
         let is_same = rotations == self.rotations;
@@ -177,7 +182,7 @@ mod tests {
     #[test]
     fn a_file_is_closed_by_age_only_where_it_was_not_by_size() {
         let mut file = FileAge::default();
-        // Minute, rotations so far, and whether two hours are over.
+        // (minute, rotations so far, whether the file is two hours old)
         let checks = [
             (119, 0, false),
             (120, 0, true),

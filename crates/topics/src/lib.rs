@@ -3,7 +3,7 @@
 //!
 //! This crate knows the cluster only through the traits in [`cluster_hooks`].
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod cluster_hooks;
@@ -15,8 +15,8 @@ mod topics;
 
 pub use topics::{Rest, Suspended, Topics, TopicsConfig, key_filters, look_again, schedules};
 
-/// A table that every message is looked up in: hashing takes a fraction of the default's time.
+/// A hash map with a fast non-cryptographic hasher, for lookups that happen once per message.
 pub type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
-/// A list that has one item for a message of a quiet queue, and needs no memory of its own for that.
+/// A vector that stores one item inline, so that the common single-message case does not allocate.
 pub type Few<T> = smallvec::SmallVec<[T; 1]>;

@@ -1,12 +1,12 @@
-//! Brings this broker in line with the catalog: which topics it serves, what holds for them, what
-//! the log is to keep of them, and what is gone.
+//! The reconciler: applies catalog changes (ownership, settings, retention, deletions) to this
+//! broker's topics and log.
 //!
-//! One task works off the catalog's revisions, whoever made them, so nothing is missed where the
-//! caller who made a change goes away before it is known. Who has to see the effect of a change waits
-//! for this task ([`change`](danube_broker_node::Node::change)).
+//! One task processes the catalog's revisions, so a change takes effect even if the caller that
+//! made it disconnects. Callers that need to see the effect use the catalog client's
+//! `commit_and_wait`.
 //!
-//! Law: nothing is deleted because a catalog lacks it. Deleted is what the catalog had, or must have
-//! had because it has given later numbers.
+//! Invariant: absence from the catalog alone never deletes a topic's data. The catalog must have
+//! contained the topic, or have assigned later topic ids.
 
 use crate::cluster_hooks::TopicMover;
 use crate::topic::retention;
@@ -24,8 +24,8 @@ use tokio::task::JoinSet;
 /// Moves topics between brokers. A standalone broker has none.
 type Mover = Arc<dyn TopicMover>;
 
-/// Tells the log which topics there are and what to keep of each, and follows the catalog from then
-/// on. To be called before anything is served.
+/// Registers this broker's topics and their retention with the log, then starts the reconciler
+/// task. Call this before serving any request.
 pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     let mut revisions = topics.deps.catalog.watch();
     topics.deps.catalog.set_reconciled(*revisions.borrow_and_update());
@@ -44,7 +44,7 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         log.set_persistence(settings.persistence.value);
         log.set_subscriptions(topic.subscriptions.values().map(|known| (known.id, known.start)));
     }
-    // The broker may have died before it let go of them.
+    // Resume topic moves that a restart interrupted.
     if let Some(mover) = mover {
         for (_, topic) in ours().filter(|(_, topic)| topic.moving_to.is_some()) {
             Arc::clone(mover).start_sending(topic.id);
@@ -58,7 +58,7 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     tokio::spawn(run(Arc::downgrade(topics), mover.map(Arc::downgrade), revisions, view));
 }
 
-/// Follows the catalog until the broker is gone.
+/// Applies each new catalog revision until the broker stops.
 async fn run(
     topics: Weak<Topics>,
     mover: Option<Weak<dyn TopicMover>>,
@@ -76,7 +76,7 @@ async fn run(
     }
 }
 
-/// From one revision of the catalog to a later one.
+/// One reconciliation pass, from the catalog snapshot `before` to the later snapshot `view`.
 struct Step<'a> {
     topics: &'a Arc<Topics>,
     mover: Option<Mover>,
@@ -94,8 +94,8 @@ impl Step<'_> {
                 None => drop(ending.spawn(delete(Arc::clone(self.topics), self.mover.clone(), id))),
             }
         }
-        // Who deletes or moves a topic is answered when its actor has ended; but a disk that stalls
-        // does not hold up everything else for ever.
+        // A delete or move should complete only after the topic's actor has ended, but a stalled
+        // disk must not block reconciliation forever.
         let ended = async { while ending.join_next().await.is_some() {} };
         if tokio::time::timeout(CALL_TIMEOUT, ended).await.is_err() {
             tracing::warn!("the log does not answer the last writes of topics that are to end");
@@ -103,13 +103,14 @@ impl Step<'_> {
         }
     }
 
-    /// Follows what has changed of a topic.
+    /// Applies the catalog's changes to one topic.
     async fn follow(&self, ending: &mut JoinSet<()>, name: &TopicName, topic: &Topic) {
         let Step { topics, mover, before, view } = self;
         let node = topics.deps.catalog.node();
         if topic.owner != node {
             let letting_go = let_go(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
-            // After a failover its last writes may wait for the shared store, and nobody waits for their end.
+            // After a failover the topic's last writes may be stuck waiting for upload, so do not
+            // wait for its actor.
             match view.tail(node, topic.id) {
                 Some(_) => drop(tokio::spawn(letting_go)),
                 None => drop(ending.spawn(letting_go)),
@@ -140,19 +141,20 @@ impl Step<'_> {
                 topic.subscriptions.values().map(|known| known.id).collect()
             };
             if known.is_none_or(|(_, known)| ids(known) != ids(topic)) {
-                // Only an actor can say whose messages are kept: others may attach meanwhile. One
-                // that cannot be loaded now says it when it is.
+                // Load the topic: only its actor may update the log's subscription list, because
+                // consumers may attach concurrently. If the load fails, the next one updates the
+                // list.
                 let _ = topics.get_by_id(topic.id).await;
             }
         }
     }
 }
 
-/// Ends a topic that `owner` serves, and lets the log forget it.
+/// Stops a topic that now belongs to the broker `owner`, and deletes its local log.
 async fn let_go(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, owner: NodeId) {
     topics.assign(id, owner).await;
     topics.has_gone(id);
-    // A broker that is alone has sent its log to nobody.
+    // A standalone broker has not transferred the log to another broker, so it keeps it.
     if let Some(mover) = mover
         && let Err(fault) = mover.forget_foreign(id).await
     {
@@ -160,7 +162,7 @@ async fn let_go(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, owner: N
     }
 }
 
-/// Ends a topic that was deleted, and lets the log forget it.
+/// Stops a deleted topic and deletes its local log.
 async fn delete(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId) {
     topics.drain(id, Drain::Delete).await;
     if let Some(mover) = mover {

@@ -1,33 +1,29 @@
-//! Reading a topic's log from the side, for people and tools rather than for a subscription.
-//!
-//! Nothing here knows a consumer, a cursor or a counter, so a look leaves no trace. What it leaves
-//! to others: which messages are wanted.
-//!
-//! Law: one read is bounded by what its caller says, and nothing here blocks the topic's actor.
+//! Reads a topic's log directly, for inspection tools. These reads move no cursor and do not block
+//! the topic's actor.
 
 use danube_core::{Fault, Offset, Position, WallMs};
 use danube_store::{ReadBatch, ReadLimit, TopicLog};
 use tokio::sync::oneshot;
 
-/// Reads one batch from `from` on; without a record there is none.
+/// Reads one batch of records starting at `from`. The batch is empty if there are none.
 ///
 /// # Errors
-/// Why the log cannot be read.
+/// Fails if the log cannot be read or is closing.
 pub async fn read(log: &TopicLog, from: Offset, limit: ReadLimit) -> Result<ReadBatch, Fault> {
     let (answer, batch) = oneshot::channel();
     log.read(from, limit, move |result| {
-        // Nobody waits any more when the caller went away.
+        // The send fails only if the caller was cancelled.
         let _ = answer.send(result);
     });
     let batch = batch.await.map_err(|_| Fault::retry("the log is closing; try again"))?;
     Ok(batch?)
 }
 
-/// The offset that a position means now. `offset:N` is taken as it is, within the log or not; the
-/// caller says what that means.
+/// Resolves a position to an offset. An explicit offset is returned unchanged, even if it is
+/// outside the log's bounds.
 ///
 /// # Errors
-/// Why the log cannot be read.
+/// Fails if the log cannot be read or is closing.
 pub async fn locate(log: &TopicLog, position: Position) -> Result<Offset, Fault> {
     let bounds = log.bounds();
     match position {
@@ -38,12 +34,12 @@ pub async fn locate(log: &TopicLog, position: Position) -> Result<Offset, Fault>
     }
 }
 
-/// The first message that came at `at` or later, by the broker's clock; the end of the log when
-/// there is none.
+/// Returns the offset of the first message that the broker received at or after `at`, or the log
+/// end offset if there is none.
 async fn first_since(log: &TopicLog, at: WallMs) -> Result<Offset, Fault> {
     let (answer, offset) = oneshot::channel();
     log.offset_at(at, move |result| {
-        // Nobody waits any more when the caller went away.
+        // The send fails only if the caller was cancelled.
         let _ = answer.send(result);
     });
     let offset = offset.await.map_err(|_| Fault::retry("the log is closing; try again"))?;

@@ -1,12 +1,10 @@
-//! What threads meet at in the table of topics: its lock, its bell, its tasks.
-//!
-//! They come from here so that a test can put others in their place, which try one order of events
-//! after the other (`tests/table.rs`).
+//! The synchronization primitives that the topic table uses. `tests/table.rs` replaces this module
+//! with versions that explore thread interleavings.
 
 pub(crate) use parking_lot::RwLock;
 pub(crate) use tokio::sync::Notify;
 
-/// Runs `task` until it ends.
+/// Spawns `task` on the tokio runtime.
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(task);
 }

@@ -1,11 +1,8 @@
-//! The topics that this broker serves.
+//! The topics that this broker serves. A topic is loaded on first use and stays loaded until it is
+//! idle, deleted or unloaded, or the broker stops.
 //!
-//! Topics are loaded by the first request that needs them and stay until nobody does, or they are
-//! deleted, unloaded, or the broker stops. What this leaves to others: whether a topic exists is the
-//! catalog's word alone, and how an actor works is its own matter.
-//!
-//! Law: at most one actor per topic at a time, which [`table`] keeps; calls that come while a topic
-//! is unloaded wait for its next actor.
+//! Invariant: each topic has at most one actor at a time, which [`table`] enforces. Requests that
+//! arrive during an unload wait for the next actor.
 
 mod attach;
 mod audit_writer;
@@ -58,10 +55,11 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Ids remembered to be told "close" at their next health check.
+/// Maximum number of producer and consumer ids remembered for a "close" response to their next
+/// health check.
 const CLOSING_LEN_MAX: usize = 65_536;
 
-/// Topics looked at in one go at the start.
+/// Number of topics checked at startup between yields to the runtime.
 const LOADED_AT_ONCE: usize = 64;
 
 /// The topics that a broker serves.
@@ -70,10 +68,11 @@ pub struct Topics {
     table: Table<TopicHandle>,
     volatile: Mutex<HashMap<TopicId, VolatileOffsets>>,
     closing: Arc<Mutex<Closing>>,
-    /// Topics that expire, from the end of their actor on.
+    /// Idle timers of topics that can expire. A timer starts when the topic's actor ends.
     unused: Arc<Mutex<Idle>>,
     resting: Arc<Resting>,
-    /// The first topic of which it is not known whether it is a bare branch, and those before it that may be.
+    /// Cache for finding uninitialized branches: the first topic id not yet scanned, and the
+    /// candidates found before it.
     bare: Mutex<(TopicId, Vec<TopicId>)>,
     /// Topics that may not be loaded, because the last part of their log is being sent to another broker.
     suspended: Mutex<HashSet<TopicId>>,
@@ -145,7 +144,8 @@ impl Handle for TopicHandle {
     }
 }
 
-/// A topic that is gone may come back where the client looks next, so it is told to look again.
+/// Converts `NotFound` into `Retry`, so that the client looks the topic up again: it may have been
+/// recreated or moved.
 pub fn look_again(fault: Fault) -> Fault {
     match fault.kind {
         FaultKind::NotFound => Fault::new(FaultKind::Retry, fault.message),
@@ -208,7 +208,7 @@ impl Topics {
         })
     }
 
-    /// The number of the topic of that name.
+    /// Returns the id of the named topic, or `NotFound`.
     pub fn known(&self, name: &TopicName) -> Result<TopicId, Fault> {
         let view = self.deps.catalog.view();
         view.topic(name).map(|topic| topic.id).ok_or_else(|| {
@@ -218,7 +218,7 @@ impl Topics {
         })
     }
 
-    /// Makes the topic's actor from the catalog of this moment.
+    /// Builds the topic's handle and actor future from the current catalog.
     fn make(
         &self,
         id: TopicId,
@@ -252,11 +252,11 @@ impl Topics {
         Ok((handle, life))
     }
 
-    /// The topic of that name, loaded if need be.
+    /// Returns the named topic, loading it if needed.
     ///
     /// # Errors
-    /// `NotFound` when the catalog has no such topic; `Retry` while the broker stops, and where an
-    /// unload takes longer than a call may.
+    /// `NotFound` if the catalog has no such topic. `Retry` if the broker is stopping, or an unload
+    /// outlasts the call timeout.
     pub async fn get(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
         let id = match self.known(name) {
             Ok(id) => id,
@@ -265,7 +265,8 @@ impl Topics {
         self.load(id, name).await
     }
 
-    /// The topic of that number, loaded if need be; `None` when the catalog has no such topic.
+    /// Returns the topic with this id, loading it if needed, or `None` if the catalog has no such
+    /// topic.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -276,7 +277,7 @@ impl Topics {
         let view = self.deps.catalog.view();
         let Some((name, _)) = view.topic_by_id(id) else { return Ok(None) };
         match self.load(id, name).await {
-            // It was removed while the call waited.
+            // The topic was deleted while this call waited.
             Err(fault) if fault.kind == FaultKind::NotFound => Ok(None),
             found => found.map(Some),
         }
@@ -298,7 +299,8 @@ impl Topics {
         found.map_err(|why| unavailable(name, why))
     }
 
-    /// Whether it is a branch, and the log does not have yet what it shares.
+    /// Returns whether the topic is a branch whose log does not yet include the messages that it
+    /// shares with its source topic.
     fn is_bare(&self, topic: &catalog::Topic) -> bool {
         let shares = topic.branch_of.as_ref().is_some_and(|branch| branch.end > Offset(0));
         shares
@@ -306,7 +308,8 @@ impl Topics {
             && !self.deps.store.topic(topic.id, topic.epoch).is_recorded()
     }
 
-    /// Has every branch of a topic begin with what it shares, before the log forgets that one.
+    /// Initializes the logs of all branches of a topic. Call this before the source topic's log is
+    /// deleted.
     pub async fn finish_branches_of(&self, id: TopicId) -> Result<(), Fault> {
         for branch in self.bare_branches_of(id) {
             self.branch(branch).await?;
@@ -314,7 +317,8 @@ impl Topics {
         Ok(())
     }
 
-    /// Each topic is looked at once for this, however many topics leave the broker.
+    /// Returns the uninitialized branches of `source`. The scan is incremental, so removing many
+    /// topics does not rescan the catalog for each.
     fn bare_branches_of(&self, source: TopicId) -> Vec<TopicId> {
         let (next, bare) = &mut *self.bare.lock();
         let view = self.deps.catalog.view();
@@ -327,7 +331,8 @@ impl Topics {
         bare.iter().copied().filter(is_of_it).collect()
     }
 
-    /// Has the log of a branch begin with what it shares, before anybody uses the topic.
+    /// Initializes a branch's log with the messages that it shares with its source topic. Does
+    /// nothing for other topics, or if already done.
     pub async fn branch(&self, id: TopicId) -> Result<(), Fault> {
         let view = self.deps.catalog.view();
         let Some((name, topic)) = view.topic_by_id(id).filter(|(_, it)| self.is_bare(it)) else {
@@ -342,7 +347,7 @@ impl Topics {
         let log = self.deps.store.topic(id, topic.epoch);
         log.set_persistence(self.deps.catalog.settings(&view, name, topic).persistence.value);
         let (deps, (tell, told)) = (Arc::clone(&self.deps), oneshot::channel());
-        // It waits for the disk.
+        // Branching blocks on disk I/O.
         let branch = move || {
             let from = deps.store.topic(from, Epoch(0));
             deps.store.branch(&from, &log, end, move |outcome| drop(tell.send(outcome)));
@@ -358,10 +363,10 @@ impl Topics {
         Ok(())
     }
 
-    /// The topic of that name, which is made when there is none and a template says what it is.
+    /// Returns the named topic, creating it if it does not exist and a template matches its name.
     ///
     /// # Errors
-    /// As [`Topics::get`], and whatever the catalog refuses.
+    /// As [`Topics::get`], or the catalog's error if creation is rejected.
     pub async fn get_or_make(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
         match self.get(name).await {
             Err(fault) if fault.kind == FaultKind::NotFound && self.has_template(name) => {
@@ -375,10 +380,11 @@ impl Topics {
         self.deps.catalog.view().template_for(name).is_some()
     }
 
-    /// The topic of that name, created when there is none: as a template says, else as `delivery`.
+    /// Returns the named topic, creating it if it does not exist. A matching template takes
+    /// precedence over `delivery`.
     ///
     /// # Errors
-    /// As [`Topics::get`], and whatever the catalog refuses.
+    /// As [`Topics::get`], or the catalog's error if creation is rejected.
     pub async fn get_or_create(
         &self,
         name: &TopicName,
@@ -391,14 +397,15 @@ impl Topics {
         self.create(name, delivery, self.default_intent).await
     }
 
-    /// Creates a topic for its first use: as a template says, else with `intent`, else as `delivery`.
+    /// Creates a topic on first use. Its settings come from a matching template, else from
+    /// `intent`, else from `delivery`.
     pub async fn create(
         &self,
         name: &TopicName,
         delivery: Delivery,
         intent: Option<Intent>,
     ) -> Result<TopicHandle, Fault> {
-        // A template is a word of its own that such topics may be made.
+        // A matching template permits creation even when `auto_create_topics` is off.
         if !self.auto_create_topics && !self.has_template(name) {
             return Err(Fault::not_found(format!(
                 "topic `{name}` not found, auto_create_topics is off, and no template matches it; \
@@ -417,7 +424,8 @@ impl Topics {
         let create = create.or_intent(&self.deps.catalog.view(), intent);
         match self.deps.catalog.commit(create).await {
             Ok(_) => tracing::info!(topic = %name, "created for its first use"),
-            // Another producer was first; or the name clashes, which `get` will tell below.
+            // Either another producer created the topic first, or the name conflicts, in which case
+            // `get` fails.
             Err(fault) if fault.kind == FaultKind::AlreadyExists => {
                 return self.get(name).await.map_err(|_| fault);
             }
@@ -426,19 +434,19 @@ impl Topics {
         self.get(name).await.map_err(look_again)
     }
 
-    /// Ends the topic's actor, if it has one, and returns once the log has answered its last write;
-    /// its consumers and producers are told to close at their next health check.
+    /// Stops the topic's actor, if any, and waits for its last log write. Its consumers and
+    /// producers receive "close" at their next health check.
     pub async fn drain(&self, id: TopicId, why: Drain) {
         self.table.tell(id, Event::Drain(why)).await;
     }
 
-    /// As [`drain`](Self::drain), because the broker `to` is to serve the topic.
+    /// Like [`drain`](Self::drain), for a topic that has been reassigned to the broker `to`.
     pub async fn assign(&self, id: TopicId, to: NodeId) {
         self.table.tell(id, Event::Assigned(Some(to))).await;
     }
 
-    /// Loads the topics with unfinished messages or dead letters, so that the metrics tell of them
-    /// before anybody connects; and has schedules fire.
+    /// Starts the schedulers and loads the topics that have a backlog or dead letters, so that
+    /// their metrics exist before any client connects.
     pub async fn load_waiting(self: &Arc<Topics>) {
         let catalog = self.deps.catalog.view();
         let node = self.deps.catalog.node();
@@ -450,7 +458,7 @@ impl Topics {
                 && topic.owner == node
                 && (self.is_bare(topic) || self.has_waiting(name, topic))
             {
-                // One that was deleted meanwhile, or a broker that stops, needs no metrics.
+                // Ignore errors: a deleted topic or a stopping broker needs no metrics.
                 if let Ok(Some(handle)) = self.get_by_id(topic.id).await {
                     handle.log_grew();
                 }
@@ -461,37 +469,40 @@ impl Topics {
         }
     }
 
-    /// The topic of that number, if it is served now.
+    /// Returns the topic's handle if it is loaded now.
     pub fn if_loaded(&self, id: TopicId) -> Option<TopicHandle> {
         self.table.serving(id)
     }
 
-    /// The same, once it is served, if it is just being made from what the catalog was.
+    /// Like [`if_loaded`](Self::if_loaded), but waits for a load in progress, which may be using an
+    /// older catalog snapshot.
     pub(crate) async fn if_served(&self, id: TopicId) -> Option<TopicHandle> {
         self.table.if_served(id).await
     }
 
-    /// How many topics are loaded, come or go.
+    /// Returns the number of topics that are loaded, loading or unloading.
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Ends every actor; none is loaded any more.
+    /// Stops every topic actor and rejects further loads.
     pub async fn stop_all(&self) {
         self.table.close().await;
     }
 
-    /// Whether `id` belonged to a topic that stopped since it was last asked about.
+    /// Returns `true`, once, if the topic of the producer or consumer `id` has stopped, so that the
+    /// client must close.
     pub fn take_closing(&self, id: u64) -> bool {
         self.closing.lock().remove(id)
     }
 
-    /// A consumer that attached again need not be told to close.
+    /// Cancels the pending "close" response for a consumer that has reattached.
     pub(crate) fn not_closing(&self, consumer: ConsumerId) {
         self.closing.lock().remove(consumer.0);
     }
 
-    /// Whether messages of the topic wait for somebody.
+    /// Returns whether a subscription of the topic has a backlog, or the topic is a non-empty
+    /// dead-letter topic.
     pub fn has_waiting(&self, name: &TopicName, topic: &catalog::Topic) -> bool {
         let log = self.deps.store.topic(topic.id, topic.epoch);
         let bounds = log.bounds();
@@ -502,7 +513,8 @@ impl Topics {
             && (name.is_dead_letter() || topic.subscriptions.values().any(behind))
     }
 
-    /// Where a new subscription of the topic begins if nobody says so; `None` where nothing is kept.
+    /// Returns the default start offset for a new subscription, or `None` if the topic is missing
+    /// or not reliable.
     pub fn start(&self, name: &TopicName) -> Option<Offset> {
         let view = self.deps.catalog.view();
         let topic = view.topic(name).filter(|topic| topic.delivery == Delivery::Reliable)?;
@@ -510,10 +522,10 @@ impl Topics {
         Some(view.start(name, topic, start..next))
     }
 
-    /// The log of a topic that has one.
+    /// Returns the log of a reliable topic that this broker owns.
     ///
     /// # Errors
-    /// `Precondition` when the topic is `NonReliable`; `Retry` when it has just gone to another broker.
+    /// `Precondition` if the topic is `NonReliable`; `Retry` if another broker owns it.
     pub fn log_of(&self, name: &TopicName, topic: &catalog::Topic) -> Result<TopicLog, Fault> {
         match topic.delivery {
             Delivery::Reliable if topic.owner != self.deps.catalog.node() => Err(Fault::retry(
@@ -526,12 +538,12 @@ impl Topics {
         }
     }
 
-    /// Tells those who wait for something from a topic that another broker has it.
+    /// Wakes the dormant consumers of a topic that has moved to another broker.
     pub fn has_gone(&self, id: TopicId) {
         self.resting.wake(id);
     }
 
-    /// Forgets what was kept for a topic that is deleted for good.
+    /// Drops the in-memory state of a deleted topic and wakes its dormant consumers.
     pub(crate) fn forget(&self, id: TopicId) {
         self.volatile.lock().remove(&id);
 
@@ -539,8 +551,8 @@ impl Topics {
     }
 }
 
-/// Ids to be told "close" once. Bounded: beyond its length the oldest are forgotten, and are then
-/// told "not found", which ends a client's health check as well.
+/// Ids of producers and consumers whose next health check returns "close". When the set is full the
+/// oldest ids are dropped; those clients get "not found", which also ends their health checks.
 #[derive(Default)]
 struct Closing {
     ids: HashSet<u64>,

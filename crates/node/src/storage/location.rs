@@ -6,7 +6,7 @@ use danube_tier::{Backend, Buffer, Place, PlaceError};
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// The write buffer that the catalog names.
+/// Converts the catalog's write buffer settings into connection settings for the buffer.
 pub fn buffer(config: &WriteBuffer) -> Buffer {
     Buffer {
         endpoints: config.endpoints.clone(),
@@ -16,11 +16,11 @@ pub fn buffer(config: &WriteBuffer) -> Buffer {
     }
 }
 
-/// The place that the catalog names, for the log of `node`. Each broker of a cluster has one of its own below it, but for
-/// the one that was there first.
+/// Returns the remote storage location of the log of `node`. Each broker in a cluster has its own
+/// prefix below the root, except one that began as a standalone broker.
 ///
 /// # Errors
-/// [`PlaceError`]: it can be none.
+/// Fails if the storage settings do not describe a valid location.
 pub fn place(storage: &Storage, node: NodeId) -> Result<Place, PlaceError> {
     let root = match node.is_alone() {
         true => storage.root.clone(),
@@ -29,24 +29,26 @@ pub fn place(storage: &Storage, node: NodeId) -> Result<Place, PlaceError> {
     Place::new(storage.backend.parse()?, &root, storage.options.clone())
 }
 
-/// Where the log of `node` is below the root.
+/// Returns the prefix of the log of `node`, relative to the storage root.
 pub fn prefix(node: NodeId) -> String {
     if node.is_alone() { String::new() } else { format!("broker-{node}") }
 }
 
-/// The brokers whose logs are below these prefixes.
+/// Extracts the broker ids from storage prefixes of the form `broker-<id>`.
 pub fn brokers(prefixes: &[String]) -> Vec<NodeId> {
     prefixes.iter().filter_map(|it| it.strip_prefix("broker-")?.parse().ok()).map(NodeId).collect()
 }
 
-/// As [`place`], with the broker's own directory where that is below a shared one.
+/// Like [`log_location`], but also creates the broker's subdirectory if the backend is a file
+/// system.
 ///
 /// # Errors
-/// As [`place`].
+/// As [`log_location`], or if the subdirectory cannot be created.
 pub fn place_made(storage: &Storage, node: NodeId) -> Result<Place, PlaceError> {
     let place = place(storage, node)?;
     if place.backend() == Backend::Filesystem && !node.is_alone() {
-        // Never the shared one, whose volume may not be mounted. Who opens the place is told what is missing.
+        // Never create the shared root: its volume may not be mounted. Opening the location reports
+        // a missing root.
         if let Err(error) = std::fs::create_dir(place.root())
             && !matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound)
         {

@@ -13,10 +13,10 @@ use danube_core::Fault;
 use danube_store::Store;
 use tokio::sync::oneshot;
 
-/// Waits until the shared store has all that was written so far.
+/// Waits until everything written to the log so far is in remote storage.
 ///
 /// # Errors
-/// `Retry`: it does not have it in time.
+/// `Retry` if the upload does not complete within the call timeout.
 pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
     let (tell, told) = oneshot::channel();
     store.when_shipped(move |outcome| drop(tell.send(outcome)));

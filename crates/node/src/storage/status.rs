@@ -13,55 +13,59 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch as watched};
 use tokio::task::AbortHandle;
 
-/// The longest that what was acknowledged may be on one machine only where a topic promises that it is shipped.
+/// Maximum upload lag before publishes to topics that need remote storage are rejected.
 const UNSHIPPED_MAX: Duration = Duration::from_secs(5);
-/// The same where a write buffer has it.
+/// Maximum upload lag for `wal_buffered` topics, whose messages are also in the write buffer.
 const BUFFERED_MAX: Duration = Duration::from_mins(1);
-/// How long a broker that stops waits for the last of its log to arrive.
+/// How long a stopping broker waits for the end of its log to be uploaded.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is said while it is so.
+/// Error text while this broker is fenced and cannot reach the catalog leader.
 pub const CUT_OFF: &str =
     "the other brokers have given this one up, and it cannot reach them; connect to another one";
 
-/// And while that is.
+/// Error text during the initial upload of the existing log.
 const FILLING: &str = "it is still being given what this broker had before";
 
-/// How it stands with the second home.
+/// The shared state of this broker's upload to remote storage. It decides whether publishes can be
+/// accepted.
 #[derive(Default)]
 pub struct RemoteStorage {
     state: watched::Sender<State>,
-    /// When the first publish came that no restore would find, while the log is begun and filled.
+    /// Time of the first publish that a restore would miss because the initial upload is
+    /// incomplete.
     exposed_since: Mutex<Option<Instant>>,
-    /// What is wrong with the write buffer, if there is one and anything is.
+    /// The health of the write buffer, or `None` if no buffer is configured.
     pub(super) buffer: Mutex<Option<Failing>>,
-    /// The task that ships.
+    /// Abort handle of the upload task.
     run_by: OnceLock<AbortHandle>,
-    /// The log's disk, which files may leave that the store has.
+    /// The log's disk layer, which can offload segments that have been uploaded.
     pub(super) disk: OnceLock<Arc<AwayDisk>>,
 }
 
-/// Whether publishes are refused while the write buffer is of no use, and why it is, if so.
+/// Whether to reject publishes while the write buffer is failing, and a channel with its current
+/// error.
 pub(super) type Failing = (bool, watched::Receiver<Option<String>>);
 
 #[derive(Default, Clone)]
 pub(super) enum State {
-    /// There is none.
+    /// No remote storage is configured.
     #[default]
     Local,
-    /// It is not open yet, and why, if that is known.
+    /// Remote storage is not open yet. Holds the error of the last attempt, if any.
     Opening(Option<String>),
-    /// The store is asked for a new log.
+    /// A new log generation is being created in the object store.
     Beginning(Arc<Pulse>),
-    /// The log goes there.
+    /// The log is being uploaded.
     Shipping(Live),
-    /// Others have fenced it, and cannot be asked which topics they have taken.
+    /// Another broker has fenced the log, and the catalog cannot be reached to learn which topics
+    /// failed over.
     CutOff,
-    /// It does no more, for good.
+    /// Uploading has stopped permanently, for the given reason.
     Ended(String),
 }
 
-/// A log that is shipped.
+/// Handles for observing and controlling a running upload.
 #[derive(Clone)]
 pub(super) struct Live {
     pub(super) told: watched::Receiver<Shipped>,
@@ -71,21 +75,22 @@ pub(super) struct Live {
     pub(super) states: States,
 }
 
-/// How it stands, for people.
+/// A snapshot of the upload's status, for operators.
 #[derive(Debug, Clone, Default)]
 pub struct Standing {
     /// `local`, `opening`, `filling`, `shipping`, `behind` or `ended`.
     pub word: &'static str,
-    /// What a lost machine would take along at most, if anything can be restored.
+    /// The upload lag: how much recent data would be lost with this machine. `None` if nothing can
+    /// be restored yet.
     pub behind: Option<Duration>,
     pub shipped: Shipped,
     pub requests: Requests,
-    /// What is wrong, if anything is.
+    /// The current error, if any.
     pub why: Option<String>,
 }
 
 impl Live {
-    /// For how long what was written may be on this machine only; `None` while the log is filled.
+    /// Returns the upload lag, or `None` during the initial upload.
     fn behind(&self) -> Option<Duration> {
         self.told.borrow().safe_at.map(|at| at.elapsed())
     }
@@ -102,10 +107,11 @@ impl RemoteStorage {
         }
     }
 
-    /// Refuses a write of a topic that promises `level`, if that cannot be kept.
+    /// Rejects a write if remote storage cannot currently provide the persistence `level`.
     ///
     /// # Errors
-    /// `Exhausted`, or `Precondition` where waiting is of no use.
+    /// `Exhausted` if the upload lags or fails, `Retry` if this broker is fenced and isolated, and
+    /// `Precondition` if uploading has stopped permanently.
     pub fn check(&self, level: Persistence) -> Result<(), Fault> {
         if !level.needs_store() {
             return Ok(());
@@ -122,7 +128,7 @@ impl RemoteStorage {
         let why = match &*state {
             State::Shipping(live) => match (live.behind(), level) {
                 (Some(behind), _) if behind <= most => return Ok(()),
-                // Who waits for the store is promised nothing meanwhile, and an answer comes.
+                // A `Tier` publish is acknowledged only after its upload, so it can safely wait.
                 (None, Persistence::Tier) if live.pulse.failing().is_none() => return Ok(()),
                 (None, _) if exposed() <= most => return Ok(()),
                 (behind, _) => live.pulse.failing().map_or_else(
@@ -152,8 +158,9 @@ impl RemoteStorage {
         )))
     }
 
-    /// Whether a publish of `level` is to wait for the store, though that level does not. Until the log is filled, an earlier
-    /// start may have left as much unshipped as is allowed; while it is backed up, this is the backpressure.
+    /// Returns whether a `wal_shipped` publish must wait for its upload, which it normally does
+    /// not. It waits during the initial upload, because an earlier run may have used up the allowed
+    /// lag, and as backpressure while the upload is backed up.
     pub fn holds(&self, level: Persistence, log: &Store) -> bool {
         let keeps_up = |told: &Shipped| {
             told.safe_at.is_some() && told.backed_up_at.is_none_or(|at| log.bytes_journaled() < at)
@@ -162,7 +169,8 @@ impl RemoteStorage {
             && !matches!(&*self.state.borrow(), State::Shipping(live) if keeps_up(&live.told.borrow()))
     }
 
-    /// Whether its topics in shared storage may be served elsewhere, whatever its own catalog says.
+    /// Returns whether this broker is fenced and cannot reach the catalog, so its topics may have
+    /// failed over without its knowledge.
     pub(crate) fn is_cut_off(&self) -> bool {
         matches!(*self.state.borrow(), State::CutOff)
     }
@@ -181,12 +189,12 @@ impl RemoteStorage {
         })
     }
 
-    /// Why the write buffer takes nothing, if there is one and that is so.
+    /// Returns the write buffer's current error, or `None` if it is healthy or not configured.
     pub fn buffer_failing(&self) -> Option<String> {
         self.buffer.lock().as_ref().and_then(|(_, why)| why.borrow().clone())
     }
 
-    /// How it stands now.
+    /// Returns the current status of the upload.
     pub fn standing(&self) -> Standing {
         match self.state.borrow().clone() {
             State::Local => Standing { word: "local", ..Standing::default() },
@@ -217,7 +225,8 @@ impl RemoteStorage {
         }
     }
 
-    /// What topics cost in the store, if the log is shipped there.
+    /// Returns the per-topic accounting of object store usage, or `None` if the log is not being
+    /// uploaded.
     pub fn costs(&self) -> Option<Arc<Costs>> {
         match &*self.state.borrow() {
             State::Shipping(live) => Some(Arc::clone(&live.costs)),
@@ -225,7 +234,8 @@ impl RemoteStorage {
         }
     }
 
-    /// The states of the log, if it is shipped.
+    /// Returns the handle to the log's remote checkpoints, or `None` if the log is not being
+    /// uploaded.
     pub fn states(&self) -> Option<States> {
         match &*self.state.borrow() {
             State::Shipping(live) => Some(live.states.clone()),
@@ -238,10 +248,11 @@ impl RemoteStorage {
         debug_assert!(first, "there is one disk");
     }
 
-    /// How many files of the log in `dir` are in the store only.
+    /// Returns how many segments of the log in `dir` are offloaded and exist only in remote
+    /// storage.
     ///
     /// # Errors
-    /// `Retry`, where the disk does not say.
+    /// `Retry` if the directory cannot be listed.
     pub fn files_away(&self, dir: &std::path::Path) -> Result<usize, Fault> {
         let count = self.disk.get().map_or(Ok(0), |disk| disk.count(dir));
         count.map_err(|error| Fault::retry(format!("cannot list {}: {error}", dir.display())))
@@ -252,7 +263,8 @@ impl RemoteStorage {
         debug_assert!(first.is_ok(), "one task ships");
     }
 
-    /// Waits until a restore would begin with this start of the broker; `false` if it never will.
+    /// Waits for the initial upload, after which a restore would use this run's log. Returns
+    /// `false` if uploading has stopped permanently.
     pub async fn filled(&self) -> bool {
         let mut states = self.state.subscribe();
         loop {
@@ -264,12 +276,12 @@ impl RemoteStorage {
             } else if matches!(state, State::Ended(_)) {
                 return false;
             }
-            // Its sender is part of `self`.
+            // Cannot fail: `self` owns the sender.
             let _ = states.changed().await;
         }
     }
 
-    /// Waits until the store has everything up to frame `end`, if that does not take long; then no more is shipped.
+    /// Waits briefly for the journal to be uploaded up to frame `end`, then stops the upload task.
     pub async fn finish(&self, end: u64) {
         self.wait_for(end).await;
         if let Some(task) = self.run_by.get() {

@@ -19,16 +19,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch as watched;
 
-/// Pause before it is tried once more to begin.
+/// Delay before a failed upload is restarted.
 const PAUSE: Duration = Duration::from_secs(5);
-/// How long the catalog may be silent after a fence.
+/// How long to wait for the catalog leader after a fence before this broker considers itself
+/// isolated.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before the catalog is asked once more.
+/// Delay between attempts to reach the catalog leader.
 const REJOIN_PAUSE: Duration = Duration::from_millis(250);
-/// Pause between two copies of a catalog that other brokers have as well. An heir goes by its own, so no frame waits for one.
+/// Minimum interval between uploaded catalog snapshots in a cluster. A successor uses its own
+/// replica, so no journal frame has to wait for a snapshot.
 const REPLICATED_PAUSE: Duration = Duration::from_secs(10);
 
-/// Why nothing is shipped at the moment.
+/// An error that stopped the upload of the log.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
     #[error(transparent)]
@@ -40,7 +42,7 @@ enum Failed {
 }
 
 impl Failed {
-    /// Whether it will be no better later.
+    /// Returns whether the error is permanent, so that retrying cannot help.
     fn is_final(&self) -> bool {
         matches!(
             self,
@@ -50,24 +52,25 @@ impl Failed {
     }
 }
 
-/// What ships a broker's log.
+/// The task that uploads a broker's log to remote storage.
 pub struct Shipper {
     pub shared: Arc<RemoteStorage>,
     pub meta: Meta,
-    /// Where the journal is.
+    /// The journal's directory.
     pub dir: PathBuf,
-    /// Which older messages stay here.
+    /// Limits on the uploaded segments that are kept on the local disk.
     pub retention: watched::Receiver<LocalRetention>,
-    /// Whether another broker may take over its topics.
+    /// Whether another broker may take over this broker's topics in a failover.
     pub has_heirs: bool,
-    /// Cuts the journal for a write buffer, from a frame on.
+    /// Opens a journal reader for the write buffer, starting at the given frame.
     pub buffer_cutter: Box<dyn Fn(u64) -> Option<Cutter> + Send + Sync>,
     /// Stops the topics that have failed over, or may have.
     pub fence: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Shipper {
-    /// Follows the catalog for as long as `store` answers with one.
+    /// Uploads the log to the storage that the catalog names, restarting when that setting changes.
+    /// Returns when `store` returns `None` because the log is closed.
     pub async fn run(self, store: impl Fn() -> Option<(Cutter, Bases)>) {
         loop {
             let wanted = self.meta.view().storage().cloned();
@@ -85,7 +88,8 @@ impl Shipper {
         }
     }
 
-    /// Ships to `storage`, and begins anew after a pause where that fails; returns only once there is no store.
+    /// Uploads to `storage`, retrying after transient failures. Returns only when the local log is
+    /// closed.
     async fn keep_shipping(&self, storage: &Storage, store: &impl Fn() -> Option<(Cutter, Bases)>) {
         while let Some((cutter, bases)) = store() {
             let Err(failed) = self.ship(storage, cutter, bases).await else { return };
@@ -137,8 +141,9 @@ impl Shipper {
         }
     }
 
-    /// Waits for the catalog after a fence. Silence alone may be a lost quorum, which stops no topic; together with a fence it
-    /// means that others go on without this broker, and its clients are sent away.
+    /// Waits until the catalog leader is reachable after a fence. An unreachable leader alone may
+    /// be a lost quorum, which stops no topic. Together with a fence it means that the cluster
+    /// continues without this broker, so clients are told to reconnect elsewhere.
     async fn reach_others(&self, store: &impl Fn() -> Option<(Cutter, Bases)>) {
         while !matches!(tokio::time::timeout(REACH_TIMEOUT, self.meta.catch_up()).await, Ok(Ok(())))
         {
@@ -152,14 +157,16 @@ impl Shipper {
         }
     }
 
-    /// Whoever waited at a fence was left to the next cutters, and is refused when they end.
+    /// Fails the writes that were waiting for upload at a fence. They pass to the next journal
+    /// readers, so this opens and drops those readers.
     fn refuse_waiting(&self, store: &impl Fn() -> Option<(Cutter, Bases)>) {
         drop((store(), (self.buffer_cutter)(0)));
     }
 
-    /// To be called between the begin of a log and its first acknowledgement. An heir that has fenced the log before does not
-    /// know of this one: so its failover is called off here, or it is complete, and this broker refuses its topics. A later heir
-    /// fences this log.
+    /// Registers this broker as alive, then stops the topics that have failed over. Call this after
+    /// starting a log generation and before its first acknowledgement: a successor that fenced the
+    /// previous generation does not know the new one, so its failover must be cancelled or already
+    /// complete.
     async fn rejoin(&self) {
         while let Err(fault) = mark_alive(&self.meta).await {
             self.shared.set(State::Opening(Some(fault.message)));
@@ -168,7 +175,7 @@ impl Shipper {
         (self.fence)();
     }
 
-    /// Ends once the catalog says something else than `known`.
+    /// Waits until the catalog value that `read` selects differs from `current`.
     async fn other_than<T: PartialEq>(
         &self,
         known: &Option<T>,
@@ -182,7 +189,8 @@ impl Shipper {
         }
     }
 
-    /// Has a write buffer take what the store lacks, while the catalog names one.
+    /// Copies journal data that is not yet uploaded to the write buffer, whenever the catalog
+    /// configures one.
     async fn keep_buffering(
         &self,
         place: String,
@@ -221,7 +229,8 @@ impl Shipper {
     }
 }
 
-/// The catalog, for whoever goes on with the log.
+/// Returns the callback that encodes catalog snapshots to upload with the log, for use in a
+/// restore. Unless forced, it skips a snapshot that is unchanged or too recent.
 fn beside(meta: Meta) -> Beside {
     let last: Mutex<Option<(Arc<Catalog>, Instant)>> = Mutex::default();
     Arc::new(move |in_any_case| {

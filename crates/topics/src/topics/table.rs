@@ -1,9 +1,7 @@
-//! The actors of a broker by topic: [`ownership`] put into practice.
+//! The table of topic actors. It runs the [`ownership`] state machine to start and stop them.
 //!
-//! What this leaves to others: what an actor is and how it is made, and what the catalog says.
-//!
-//! Law: actors start and end here and nowhere else, at most one per topic at a time; and no lock is
-//! held while one is made, so that topics do not wait for each other.
+//! Invariant: each topic has at most one actor at a time. No lock is held while an actor is built,
+//! so topics load independently.
 
 use crate::sync::{Notify, RwLock, spawn};
 use danube_core::TopicId;
@@ -13,9 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::futures::OwnedNotified;
 
-/// The way to an actor.
+/// A handle to a topic actor.
 pub trait Handle: Clone + Send + Sync + 'static {
-    /// Tells the actor to end, and returns at once.
+    /// Asks the actor to stop, without waiting for it.
     fn stop(&self, why: Drain);
 
     /// Returns the handle that the table keeps, which must not count as a use of the topic.
@@ -24,33 +22,34 @@ pub trait Handle: Clone + Send + Sync + 'static {
     }
 }
 
-/// Where the topics of a broker stand.
+/// The lifecycle state and actor handle of each topic on this broker.
 pub(crate) struct Table<H> {
     topics: Arc<RwLock<Topics<H>>>,
 }
 
-/// Topics that are neither absent nor elsewhere.
+/// The topics that are loading, loaded, held or draining on this broker.
 struct Topics<H> {
     known: BTreeMap<TopicId, Topic<H>>,
-    /// Nothing is loaded any more.
+    /// Set at shutdown, after which no topic is loaded.
     is_closed: bool,
 }
 
 struct Topic<H> {
     state: State,
-    /// There while it is served.
+    /// The actor's handle, present only while the topic is being served.
     handle: Option<H>,
-    /// Rings at each new state, and at the end. Each life of a topic has its own.
+    /// Notified on each state change and on removal. Each load of a topic gets a new one, which
+    /// identifies that load.
     changed: Arc<Notify>,
 }
 
-/// Why there is no handle to a topic.
+/// The reason why a topic's handle cannot be returned.
 pub enum Unavailable<E> {
-    /// There may be one once this rings.
+    /// The topic is changing state; retry when this future resolves.
     NotYet(OwnedNotified),
-    /// The topic is drained for good, or served elsewhere.
+    /// The topic is being stopped permanently, or another broker serves it.
     Refused(State),
-    /// Its actor could not be made.
+    /// Building the topic's actor failed.
     Failed(E),
 }
 
@@ -60,13 +59,13 @@ impl<H: Handle> Table<H> {
         Table { topics: Arc::new(RwLock::new(topics)) }
     }
 
-    /// The handle of a topic that is served now.
+    /// Returns the topic's handle if it is being served now.
     pub(crate) fn serving(&self, id: TopicId) -> Option<H> {
         self.topics.read().known.get(&id)?.handle.clone()
     }
 
-    /// As [`serving`](Self::serving), but waits for a topic that is just being loaded: it may be made
-    /// from what was so before the caller changed it.
+    /// Like [`serving`](Self::serving), but waits for a load in progress, which may be using
+    /// catalog state from before the caller's change.
     pub(crate) async fn if_served(&self, id: TopicId) -> Option<H> {
         let loading = self.topics.read().loading(id);
         if let Some(changed) = loading {
@@ -75,14 +74,13 @@ impl<H: Handle> Table<H> {
         self.serving(id)
     }
 
-    /// How many topics are served, come or go.
+    /// Returns the number of topics that are loaded, loading or unloading.
     pub(crate) fn len(&self) -> usize {
         self.topics.read().known.len()
     }
 
-    /// The handle of a topic, which is loaded if need be: `load` makes the way to its actor, and
-    /// what the actor does until it ends. Waits while the topic is loaded by somebody else, or
-    /// unloaded.
+    /// Returns the topic's handle, calling `load` to build the handle and the actor's future if
+    /// needed. Waits while another caller loads or unloads the topic.
     pub(crate) async fn get<A, E>(
         &self,
         id: TopicId,
@@ -99,7 +97,7 @@ impl<H: Handle> Table<H> {
         }
     }
 
-    /// As [`get`](Self::get), without waiting.
+    /// Like [`get`](Self::get), but returns `NotYet` instead of waiting.
     pub(crate) fn get_now<A, E>(
         &self,
         id: TopicId,
@@ -131,7 +129,8 @@ impl<H: Handle> Table<H> {
         loading.finish(handle, actor)
     }
 
-    /// Tells what has happened to a topic; answers once that is over where its actor has to end.
+    /// Applies a lifecycle event to a topic. If the event stops its actor, waits until the actor
+    /// has ended.
     pub(crate) async fn tell(&self, id: TopicId, event: Event) {
         let ending = self.topics.write().tell(id, event);
         if let Some(life) = ending {
@@ -139,13 +138,13 @@ impl<H: Handle> Table<H> {
         }
     }
 
-    /// Begins to end the actors that nobody needs, as `is_idle` says; answers how many.
+    /// Starts stopping the actors for which `is_idle` holds. Returns the number found idle.
     pub(crate) fn unload_idle(&self, is_idle: impl Fn(&H) -> bool) -> usize {
         let idle = self.topics.read().idle(&is_idle);
         let count = idle.len();
         for id in idle {
             let mut topics = self.topics.write();
-            // Somebody may have asked for it meanwhile; from here on nobody can.
+            // Check again under the write lock: a request may have taken the handle since the scan.
             let known = topics.known.get(&id).and_then(|topic| topic.handle.as_ref());
             if known.is_some_and(&is_idle) {
                 topics.tell(id, Event::Drain(Drain::Idle));
@@ -154,7 +153,8 @@ impl<H: Handle> Table<H> {
         count
     }
 
-    /// Keeps everybody from a topic that nobody uses: calls wait until it is released. Whether that is so.
+    /// Blocks loading of an unloaded topic, so that requests wait until it is released. Returns
+    /// whether the topic is now held.
     pub(crate) fn hold(&self, id: TopicId) -> bool {
         let mut topics = self.topics.write();
         !topics.is_closed && topics.apply(id, Event::Hold).0 == State::Held
@@ -164,16 +164,16 @@ impl<H: Handle> Table<H> {
         self.topics.write().apply(id, Event::Release);
     }
 
-    /// Loads nothing any more, and ends every actor.
+    /// Rejects further loads, stops every actor and waits for them to end.
     pub(crate) async fn close(&self) {
-        // All of them at once, so that they wait for the log together.
+        // Stop all actors first, so that they wait for their last log writes concurrently.
         let ending = self.topics.write().close();
         for (id, life) in ending {
             self.end_of(id, &life).await;
         }
     }
 
-    /// Waits until this life of a topic is over.
+    /// Waits until the load of the topic that `life` identifies has ended.
     async fn end_of(&self, id: TopicId, life: &Arc<Notify>) {
         loop {
             let changed = match self.topics.read().known.get(&id) {
@@ -188,7 +188,7 @@ impl<H: Handle> Table<H> {
 }
 
 impl<H: Handle> Topics<H> {
-    /// Takes a step with a topic; whoever waits for it looks again.
+    /// Applies an event to a topic's state machine, and wakes its waiters if the state changed.
     fn apply(&mut self, id: TopicId, event: Event) -> (State, Effect) {
         let before = self.known.get(&id).map_or(State::Absent, |topic| topic.state);
         let (state, effect) = ownership::step(before, event);
@@ -211,19 +211,19 @@ impl<H: Handle> Topics<H> {
         (state, effect)
     }
 
-    /// What rings when the topic is loaded, if it is just being made.
+    /// Returns a future that resolves when the topic's load ends, or `None` if it is not loading.
     fn loading(&self, id: TopicId) -> Option<OwnedNotified> {
         let loading = self.known.get(&id).filter(|topic| topic.state == State::Loading);
         loading.map(|topic| Arc::clone(&topic.changed).notified_owned())
     }
 
-    /// The topics that are served and idle.
+    /// Returns the loaded topics that are idle.
     fn idle(&self, is_idle: impl Fn(&H) -> bool) -> Vec<TopicId> {
         let served = self.known.iter().filter_map(|(id, topic)| Some((id, topic.handle.as_ref()?)));
         served.filter(|(_, handle)| is_idle(handle)).map(|(id, _)| *id).collect()
     }
 
-    /// Ends all actors; the lives that are being ended.
+    /// Asks all actors to stop. Returns each draining topic with its state-change notifier.
     fn close(&mut self) -> Vec<(TopicId, Arc<Notify>)> {
         self.is_closed = true;
         let ids: Vec<TopicId> = self.known.keys().copied().collect();
@@ -231,8 +231,8 @@ impl<H: Handle> Topics<H> {
         ids.into_iter().filter_map(|id| Some((id, self.tell(id, shutdown)?))).collect()
     }
 
-    /// As [`apply`](Self::apply), and ends the actor where the step says so. The life that is being
-    /// ended, if there is one.
+    /// Like [`apply`](Self::apply), but also stops the actor if required. Returns the topic's
+    /// state-change notifier if it is draining.
     fn tell(&mut self, id: TopicId, event: Event) -> Option<Arc<Notify>> {
         let (state, effect) = self.apply(id, event);
         let State::Draining(why) = state else { return None };
@@ -246,25 +246,26 @@ impl<H: Handle> Topics<H> {
     }
 }
 
-/// A topic whose actor is being made. Dropped without one, the topic is absent again.
+/// Guard for a topic whose actor is being built. Dropping it records a failed load.
 struct Loading<'a, H: Handle> {
     table: &'a Table<H>,
     id: TopicId,
 }
 
 impl<H: Handle> Loading<'_, H> {
-    /// Starts the actor, if the topic is still wanted.
+    /// Starts the actor, unless the topic was drained during the load.
     fn finish<A, E>(self, handle: H, actor: A) -> Result<H, Unavailable<E>>
     where
         A: Future<Output = ()> + Send + 'static,
     {
         let (table, id) = (self.table, self.id);
-        // It did not fail, and from here on the topic may be in its next life.
+        // Disarm the guard: the load succeeded, and a later drop could affect the topic's next
+        // load.
         std::mem::forget(self);
         let mut topics = table.topics.write();
         let (_, effect) = topics.apply(id, Event::Loaded);
         let Some(topic) = topics.known.get_mut(&id).filter(|_| effect == Effect::Start) else {
-            // Somebody drained it meanwhile, and that is over: look again at once.
+            // The topic was drained during the load, so make the caller retry immediately.
             let changed = Arc::new(Notify::new());
             changed.notify_one();
             return Err(Unavailable::NotYet(changed.notified_owned()));
