@@ -1,11 +1,11 @@
-//! One consumer's queue between its topic's actor and its connection.
+//! The delivery queue between a topic's actor and one consumer's connection.
 //!
-//! The actor pushes deliveries; the connection takes them when HTTP/2 flow control lets it. What
-//! has not been taken has not been delivered: no timer runs for it, and it burns no attempt. So
-//! the connection's end tells the actor how many it took ([`Signals`]), and when it went away.
+//! The actor pushes deliveries, and the connection takes them as HTTP/2 flow control allows. A
+//! message counts as delivered only once taken: until then no timer runs and no attempt is used.
+//! The connection therefore reports how many it took, and when it closes, through [`ActorSignals`].
 //!
-//! Law: nothing here waits. The queue's bound is kept by who pushes: the subscription engine never
-//! hands out more than [`Wire::queue_len_max`], and the fan-out drops the oldest.
+//! Nothing here blocks, so the pushing side bounds the queue: the subscription engine never exceeds
+//! [`ConsumerProtocol::queue_len_max`], and the fan-out drops the oldest messages.
 
 use super::Mark;
 use super::arrivals::Place;
@@ -31,22 +31,25 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use tonic::Status;
 
-/// What kind of client reads a queue.
+/// The protocol of the client that reads a delivery queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wire {
-    /// An official client: it has a buffer of its own, and its acks name no delivery.
+    /// A client of the compatible API. It buffers messages itself, and its acks do not identify the
+    /// delivery attempt.
     Compatible(Option<Connection>),
-    /// A client of `danube.stream.v1`, which says how much it takes and which delivery it means.
+    /// A client of `danube.stream.v1`, which grants flow control credit and identifies the delivery
+    /// attempt in each ack.
     Native {
-        /// Messages that its subscription is to have out at most.
+        /// Requested limit on the subscription's in-flight messages.
         in_flight_max: Option<NonZeroU32>,
-        /// Messages that it holds at most, if it is a worker.
+        /// Maximum number of tasks that the client holds at once; set only for workers.
         concurrency: Option<NonZeroU32>,
     },
 }
 
 impl Wire {
-    /// Deliveries of a reliable subscription that may wait in one consumer's queue.
+    /// Returns the maximum number of deliveries of a reliable subscription that may wait in one
+    /// consumer's queue.
     pub(super) fn queue_len_max(self) -> u32 {
         match self {
             Wire::Compatible(_) => 32,
@@ -54,48 +57,53 @@ impl Wire {
         }
     }
 
-    /// Deliveries that a connection may take before the actor has to know.
+    /// Returns how many deliveries the connection may take before the topic's actor must be woken.
     pub(super) fn drained_max(self) -> u32 {
         match self {
-            // The attempts that its client holds back for the application begin one after the other.
+            // The client buffers messages for the application, so the actor starts their attempts
+            // one at a time.
             Wire::Compatible(_) => 1,
-            // Who takes over from it must know what it has.
+            // The actor must know exactly which tasks a worker holds, in case another worker takes
+            // over.
             Wire::Native { concurrency: Some(_), .. } => 1,
             Wire::Native { .. } => self.queue_len_max() / 2,
         }
     }
 }
 
-/// On what terms a queue's deliveries go out.
+/// The subscription epoch and lease duration that apply to a batch of deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Terms {
-    /// Which life of the subscription they belong to; raised by each seek.
+    /// The subscription epoch of the deliveries; incremented by each seek.
     pub epoch: u32,
-    /// How long a consumer may hold one, in milliseconds; 0 where nothing is acknowledged.
+    /// How long a consumer may hold a delivery, in milliseconds; 0 if deliveries are not
+    /// acknowledged.
     pub lease_ms: u64,
 }
 
-/// Deliveries of a `NonReliable` topic that may wait in one consumer's queue.
+/// Maximum number of deliveries queued for one consumer of a `NonReliable` topic.
 pub const FANOUT_LEN_MAX: usize = 16_384;
-/// Bytes of a `NonReliable` topic that may wait in one consumer's queue.
+/// Maximum number of bytes queued for one consumer of a `NonReliable` topic.
 pub(super) const FANOUT_BYTES_MAX: usize = 8 << 20;
 
-/// Why a stream is ended by the broker.
+/// Why the broker ended a consumer's stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ended {
-    /// Another stream of the same consumer is in its place: coming back would end that one.
+    /// A newer stream of the same consumer replaced this one. Reconnecting would end the newer
+    /// stream.
     Replaced(Fault),
-    /// The topic stops here; the consumer can come back.
+    /// The topic or subscription stopped on this broker; the consumer may reconnect.
     Stopped(Fault),
-    /// The topic was deleted: coming back could only make another one.
+    /// The topic was deleted. Reconnecting could only create a new topic of the same name.
     Deleted(Fault),
-    /// The topic is unloaded because nothing is to be had from it; a guest of the topic comes back
-    /// by itself once there is.
+    /// The topic was unloaded as idle. A dormant consumer reattaches automatically when a message
+    /// arrives.
     Rests(Fault),
 }
 
 impl Ended {
-    /// The same for a client of the compatible services, or for the broker that relays to it.
+    /// Converts the reason to a gRPC status, for a compatible API client or a broker that forwards
+    /// to one.
     fn into_status(self) -> Status {
         let is_replaced = matches!(self, Ended::Replaced(_));
         let mut status = to_status(&self.into_fault());
@@ -105,7 +113,7 @@ impl Ended {
         status
     }
 
-    /// What the client is told in words.
+    /// Returns the error to report to the client.
     pub fn into_fault(self) -> Fault {
         match self {
             Ended::Replaced(fault)
@@ -116,7 +124,7 @@ impl Ended {
     }
 }
 
-/// Which stream of which consumer; a stream that was replaced has an older generation.
+/// Identifies one stream of one consumer. A replaced stream has an older generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StreamKey {
     pub(super) subscription: SubscriptionId,
@@ -124,23 +132,23 @@ pub(super) struct StreamKey {
     pub(super) generation: u64,
 }
 
-/// What a topic's actor is told past its mailbox, mostly by the topic's streams. Each list holds a
-/// stream at most once, so both are bounded by the number of streams.
+/// Notifications to a topic's actor that bypass its mailbox, mostly from consumer streams. The
+/// drained and closed lists hold each stream at most once, so the number of streams bounds them.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
     is_woken: AtomicBool,
     actor: AtomicWaker,
-    /// Why the actor is to end.
+    /// Why the actor must stop; set once.
     stop: OnceLock<Drain>,
-    /// Whether anybody wants to know that the log grew.
+    /// Whether any subscription needs the actor to be woken when the log grows.
     listens: AtomicBool,
-    /// In the line of topics with new messages.
+    /// The topic's state in the ready queue of topics with new messages.
     pub(super) place: Place,
-    /// The actor waits, and has to be woken for what completes.
+    /// Whether the actor is between turns and must be woken when background work completes.
     waits: AtomicBool,
-    /// Something has completed that the actor did not look at.
+    /// Whether background work has completed since the actor last checked.
     has_completed: AtomicBool,
-    /// Which ones the topic has, whether or not its log says so yet.
+    /// The topic's feature marks, including those not yet recorded in its log.
     marks: [AtomicBool; Mark::ALL.len()],
     drained: Mutex<Drained>,
     closed: Mutex<Vec<StreamKey>>,
@@ -149,12 +157,13 @@ pub(super) struct Signals {
 #[derive(Debug, Default)]
 struct Drained {
     streams: Few<StreamKey>,
-    /// The actor looks within [`MEASURE_DELAY_MS`](super::actor::MEASURE_DELAY_MS) by itself.
+    /// Whether the actor will run a turn within
+    /// [`MEASURE_DELAY_MS`](super::actor::MEASURE_DELAY_MS) without being woken.
     is_looked_at: bool,
 }
 
 impl Signals {
-    /// Wakes the actor; many wake-ups before it runs are one.
+    /// Wakes the topic's actor. Multiple wake-ups before it runs are coalesced.
     pub(super) fn wake(&self) {
         if !self.is_woken.swap(true, Ordering::AcqRel) {
             self.actor.wake();
@@ -171,30 +180,30 @@ impl Signals {
         }
     }
 
-    /// Tells the actor to end.
+    /// Signals the topic's actor to stop.
     pub(super) fn stop(&self, why: Drain) {
-        // The first reason is the one that its clients hear.
+        // Keep the first reason; it is the one reported to clients.
         let _ = self.stop.set(why);
         self.wake();
     }
 
-    /// Why the actor is to end, if it is.
+    /// Returns the stop reason if the actor has been signalled to stop.
     pub(super) fn stopping(&self) -> Option<Drain> {
         self.stop.get().copied()
     }
 
-    /// Says whether there is a subscription that is to hear of each new message.
+    /// Sets whether any subscription needs the actor to be woken for new messages.
     pub(super) fn listen(&self, listens: bool) {
         self.listens.store(listens, Ordering::SeqCst);
     }
 
-    /// Whether it matters to somebody that the log has more.
+    /// Returns whether any subscription needs the actor to be woken for new messages.
     pub(super) fn listens(&self) -> bool {
         self.listens.load(Ordering::SeqCst)
     }
 
-    /// Tells that work for the topic has completed. What completes within the actor's own turn is seen in that
-    /// turn, and wakes nobody.
+    /// Signals that background work for the topic has completed. Work that completes during an
+    /// actor turn is handled in that turn, without a wake-up.
     pub(super) fn completed(&self) {
         self.has_completed.store(true, Ordering::SeqCst);
         if self.waits.load(Ordering::SeqCst) {
@@ -202,12 +211,13 @@ impl Signals {
         }
     }
 
-    /// Whether anything has completed since the last call.
+    /// Returns whether any background work has completed since the last call.
     pub(super) fn take_completed(&self) -> bool {
         self.has_completed.swap(false, Ordering::SeqCst)
     }
 
-    /// The actor begins to wait, or its turn.
+    /// Records whether the actor is waiting (`true`) or starting a turn (`false`). Wakes it if it
+    /// starts waiting with completed work unhandled.
     pub(super) fn set_waiting(&self, waits: bool) {
         self.waits.store(waits, Ordering::SeqCst);
         if waits && self.has_completed.load(Ordering::SeqCst) {
@@ -215,7 +225,8 @@ impl Signals {
         }
     }
 
-    /// Says whether the actor takes a turn soon, whatever happens.
+    /// Records whether the actor already has a turn scheduled, in which case drained streams need
+    /// not wake it immediately.
     pub(super) fn set_turn_ahead(&self, is_ahead: bool) {
         let mut drained = self.drained.lock();
         drained.is_looked_at = is_ahead;
@@ -224,7 +235,8 @@ impl Signals {
         }
     }
 
-    /// Ready if there was a wake-up since it was ready last.
+    /// Returns `Ready` and consumes the wake-up if the actor was woken; otherwise registers the
+    /// waker.
     pub(super) fn poll_woken(&self, cx: &Context<'_>) -> Poll<()> {
         let take = || self.is_woken.swap(false, Ordering::AcqRel);
         let is_woken = take() || {
@@ -247,29 +259,31 @@ struct Shared {
     key: StreamKey,
     signals: Arc<Signals>,
     queue: Mutex<Queue>,
-    /// Taken by the connection and not yet seen by the actor.
+    /// Number of deliveries that the connection has taken and the actor has not yet accounted for.
     drained: AtomicU32,
-    /// With so many the actor is woken, who may have stopped for want of room; fewer it sees in its next turn.
+    /// Number of taken deliveries at which the actor is woken, since it may have paused on a full
+    /// queue. Smaller counts wait for its next turn.
     drained_max: u32,
-    /// The client said goodbye.
+    /// Whether the client closed the stream gracefully.
     is_clean: AtomicBool,
     revoke: OnceLock<Revoke>,
 }
 
-/// Tells a client that it holds a delivery no more, whether or not it has credit.
+/// Callback that notifies a client that one of its deliveries was revoked. It needs no flow control
+/// credit.
 type Revoke = Box<dyn Fn(Offset, AttemptId) + Send + Sync>;
 
-/// What a worker's queue has besides. A delivery leaves it only once its lease is journaled, or a restart would give the task to a
-/// second worker.
+/// Lease state of a worker's delivery queue. A delivery is released only after its lease is
+/// journaled; otherwise a restart could give the task to a second worker.
 #[derive(Default)]
 struct Grants {
-    /// The last ticket of each epoch of leases, and that epoch.
+    /// Pairs of (last delivery ticket, lease epoch), one per lease epoch.
     epochs: VecDeque<(u64, u32)>,
-    /// The last ticket that may leave.
+    /// The highest delivery ticket whose lease is journaled, and which may therefore be sent.
     released: u64,
 }
 
-/// Deliveries that wait for the journal: those of this queue, up to this ticket.
+/// A queue's deliveries, up to a given ticket, that are held back until their leases are journaled.
 pub(super) struct Granted(Arc<Shared>, u64);
 
 impl Granted {
@@ -285,7 +299,7 @@ impl Granted {
 }
 
 impl Shared {
-    /// Tells the actor that so many entries left the queue.
+    /// Reports to the actor that `count` entries have left the queue, waking it if necessary.
     fn count_drained(&self, count: u32) {
         if count == 0 {
             return;
@@ -306,7 +320,8 @@ impl Shared {
 
 #[derive(Default)]
 struct Queue {
-    /// With the engine's tickets; what is void has no delivery any more, but keeps its place.
+    /// Deliveries with their subscription engine tickets. A cancelled delivery keeps its slot as
+    /// `None`.
     items: VecDeque<(u64, Option<Delivered>)>,
     bytes: usize,
     terms: Terms,
@@ -316,7 +331,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Up to which ticket deliveries may leave together, and on what terms.
+    /// Returns the highest ticket that may be sent in the next batch, and that batch's epoch and
+    /// lease duration.
     fn next_terms(&mut self) -> (u64, Terms) {
         let (Some(grants), Some((first, _))) = (&mut self.grants, self.items.front()) else {
             return (u64::MAX, self.terms);
@@ -326,7 +342,7 @@ impl Queue {
         (last.min(grants.released), Terms { epoch, ..self.terms })
     }
 
-    /// Takes void entries off the front; answers how many.
+    /// Removes cancelled entries from the front of the queue and returns their number.
     fn skip_void(&mut self) -> u32 {
         let mut skipped = 0;
         while matches!(self.items.front(), Some((_, None))) {
@@ -341,41 +357,42 @@ impl Queue {
 enum End {
     #[default]
     Open,
-    /// To be told to the client once the queue is empty.
+    /// The stream has ended, and the reason has not yet been reported to the client.
     Pending(Ended),
     Told,
 }
 
-/// The actor's end of a consumer's queue.
+/// The sending half of a consumer's delivery queue, owned by the topic's actor.
 pub(super) struct ConsumerQueue {
     shared: Arc<Shared>,
-    /// Deliveries that one step makes, to be added together.
+    /// Deliveries staged during one engine step, to be enqueued together.
     aside: VecDeque<(u64, Option<Delivered>)>,
-    /// That of an official client.
+    /// The consumer's connection, if it uses the compatible API.
     pub(super) connection: Option<Connection>,
 }
 
-/// The connection's end of a consumer's queue.
+/// The receiving half of a consumer's delivery queue, owned by its connection.
 pub struct QueueReader {
     shared: Arc<Shared>,
     guard: Option<Box<Guard>>,
 }
 
-/// Keeps deliveries back that another broker may be making too.
+/// Holds deliveries back while another broker may have taken over the topic.
 struct Guard {
     ownership: Ownership,
-    /// All of them, and not only tasks of a tree.
+    /// Whether to hold back all deliveries, rather than only tasks that belong to a task tree.
     is_strict: bool,
 }
 
-/// A stream of deliveries for an official client; it ends with a status.
+/// The gRPC response stream of deliveries for a compatible API client. It ends with an error
+/// status.
 pub struct ConsumerStream {
-    /// `None` once its client may not have more.
+    /// `None` once the client is no longer allowed to receive messages.
     reader: Option<QueueReader>,
     envelope: Arc<Envelope>,
-    /// Resolves when that is so, where it can be.
+    /// Resolves if the client loses permission to receive messages; `None` if that cannot happen.
     ended: Option<BoxFuture<'static, Fault>>,
-    /// Told to those who ask what the client has open, while the stream is there.
+    /// Keeps this consumer listed among the client's open streams for as long as the stream exists.
     _role: Arc<Role>,
 }
 
@@ -390,13 +407,13 @@ impl ConsumerStream {
     }
 }
 
-/// Bytes that a delivery counts for in a queue.
+/// Returns the number of bytes that a delivery counts towards its queue's size limit.
 pub(super) fn queued_len(delivery: &Delivered) -> usize {
     delivery.record.bytes().len()
 }
 
 impl ConsumerQueue {
-    /// A queue whose actor is woken with so many deliveries that were taken.
+    /// Creates a queue that wakes the actor once the connection has taken `drained_max` deliveries.
     pub(super) fn new(key: StreamKey, signals: Arc<Signals>, drained_max: u32) -> ConsumerQueue {
         let queue = Mutex::new(Queue::default());
         let drained = AtomicU32::new(0);
@@ -413,7 +430,7 @@ impl ConsumerQueue {
         ConsumerQueue { shared, aside: VecDeque::new(), connection: None }
     }
 
-    /// What a delivery touches, beside this itself.
+    /// Returns the cache lines, apart from `self`, to prefetch before pushing a delivery.
     pub(super) fn lines(&self) -> [Lines; 2] {
         let queue = self.shared.queue.lock();
         let waker = queue.waker.as_ref().map(|waker| Lines::at(waker.data())).unwrap_or_default();
@@ -424,31 +441,33 @@ impl ConsumerQueue {
         self.shared.key.generation
     }
 
-    /// The connection's end. Handed out once: dropping it tells the actor that the stream closed.
+    /// Returns the receiving half of the queue. Call it only once: dropping the reader tells the
+    /// actor that the stream closed.
     pub(super) fn reader(&self) -> QueueReader {
         QueueReader { shared: Arc::clone(&self.shared), guard: None }
     }
 
-    /// Sets the terms of what is pushed from now on. What is in the queue must be void already,
-    /// if they are not the same.
+    /// Sets the epoch and lease duration for subsequent deliveries. If they change, the caller must
+    /// first cancel all queued deliveries.
     pub(super) fn set_terms(&self, terms: Terms) {
         self.shared.queue.lock().terms = terms;
     }
 
-    /// Whether the client said goodbye before it closed.
+    /// Returns whether the client closed the stream gracefully.
     pub(super) fn is_clean(&self) -> bool {
         self.shared.is_clean.load(Ordering::Acquire)
     }
 
-    /// Puts a delivery with the engine's ticket aside; whether it is the first since the last
-    /// [`push_filled`](Self::push_filled).
+    /// Stages a delivery with its subscription engine ticket. Returns whether it is the first since
+    /// the last [`push_staged`](Self::push_staged).
     pub(super) fn fill(&mut self, ticket: u64, delivery: Delivered) -> bool {
         self.aside.reserve_exact(self.aside.is_empty().into());
         self.aside.push_back((ticket, Some(delivery)));
         self.aside.len() == 1
     }
 
-    /// Holds back what was put aside, if `epoch_of` knows leases for it.
+    /// Holds the staged deliveries back until their leases are journaled. Returns `None`, holding
+    /// nothing back, if `epoch_of` finds no lease for the last one.
     pub(super) fn hold_back(
         &self,
         epoch_of: impl FnOnce(Offset) -> Option<u32>,
@@ -462,8 +481,9 @@ impl ConsumerQueue {
         Some(Granted(Arc::clone(&self.shared), *ticket))
     }
 
-    /// Makes all entries void, if the connection could have taken the first one, `ticket`, and has not. It skips them when it has
-    /// credit again, which is how the topic hears of that.
+    /// Cancels all queued deliveries if the first one, `ticket`, is ready to send but has not been
+    /// taken. Returns whether it did. The connection skips the cancelled entries when it has credit
+    /// again, which notifies the actor.
     pub(super) fn withdraw(&self, ticket: u64) -> bool {
         let mut queue = self.shared.queue.lock();
         let is_left = queue.items.front().is_some_and(|first| first.0 == ticket)
@@ -475,14 +495,14 @@ impl ConsumerQueue {
         is_left
     }
 
-    /// Tells the client that it holds a delivery no more, where its wire can.
+    /// Notifies the client that a delivery was revoked, if its protocol supports that.
     pub(super) fn revoke(&self, offset: Offset, attempt: AttemptId) {
         if let Some(revoke) = self.shared.revoke.get() {
             revoke(offset, attempt);
         }
     }
 
-    /// Adds what was put aside; answers how many deliveries those are, and their bytes.
+    /// Enqueues the staged deliveries. Returns their count and total size in bytes.
     pub(super) fn push_filled(&mut self) -> (usize, usize) {
         let mut aside = std::mem::take(&mut self.aside);
         let count = aside.len();
@@ -501,7 +521,7 @@ impl ConsumerQueue {
         (count, bytes)
     }
 
-    /// A delivery is void: if the connection has not taken it, it never does.
+    /// Cancels a delivery, so that it is never sent if the connection has not taken it yet.
     pub(super) fn void(&self, ticket: u64) {
         let mut queue = self.shared.queue.lock();
         if let Some(entry) = queue.items.iter_mut().find(|entry| entry.0 == ticket)
@@ -514,14 +534,15 @@ impl ConsumerQueue {
         self.shared.count_drained(skipped);
     }
 
-    /// Whether one more delivery of `len` bytes fits the bounds of the fan-out.
+    /// Returns whether a delivery of `len` bytes fits within the queue limits of a non-reliable
+    /// topic.
     pub(super) fn has_fanout_room(&self, len: usize) -> bool {
         let queue = self.shared.queue.lock();
         queue.items.len() < FANOUT_LEN_MAX && queue.bytes + len <= FANOUT_BYTES_MAX
     }
 
-    /// Adds deliveries of the fan-out, and drops the oldest ones where there is no room; answers how
-    /// many those were.
+    /// Enqueues deliveries of a non-reliable topic, dropping the oldest when the queue is full.
+    /// Returns the number dropped.
     pub(super) fn push_newest(&self, batch: &[Delivered]) -> u64 {
         let mut queue = self.shared.queue.lock();
         let mut dropped = 0;
@@ -546,12 +567,12 @@ impl ConsumerQueue {
         dropped
     }
 
-    /// How many deliveries the connection took since the last call.
+    /// Returns how many deliveries the connection has taken since the last call.
     pub(super) fn take_drained(&self) -> u32 {
         self.shared.drained.swap(0, Ordering::AcqRel)
     }
 
-    /// Ends the stream: what waits in the queue is given up, then the client is told why.
+    /// Ends the stream: discards queued deliveries and reports `ended` to the client.
     pub(super) fn end(&self, ended: Ended) {
         let mut queue = self.shared.queue.lock();
         queue.items.clear();
@@ -566,9 +587,9 @@ impl ConsumerQueue {
 }
 
 impl QueueReader {
-    /// Hands deliveries to `take`, each with how many are behind it, until `fits` says no to the
-    /// next one, on terms that hold for all of them. Ready with `None` when there is nothing more
-    /// to come.
+    /// Passes queued deliveries to `take`, each with the number still queued, until `fits` rejects
+    /// one. Returns the epoch and lease duration that they share. When the stream ends, returns the
+    /// reason once and then `None`.
     pub fn poll_take(
         &mut self,
         cx: &mut Context<'_>,
@@ -594,14 +615,16 @@ impl QueueReader {
             take(delivery, queue.items.len());
         }
         if queue.items.is_empty() {
-            // The fan-out fills this list again. Reliable deliveries bring their own, so that quiet queues keep none.
+            // A non-reliable queue reuses its buffer. Reliable deliveries arrive in their own, so
+            // an idle queue frees its memory.
             match terms.lease_ms {
                 0 => queue.items.clear(),
                 _ => queue.items.shrink_to_fit(),
             }
         }
         shared.count_drained(drained);
-        // Also after the last one, so that nobody has to ask again to hear of the next.
+        // Also register the waker after taking the last delivery, so that the caller is woken for
+        // the next without polling again.
         if (!took || queue.items.is_empty())
             && !queue.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()))
         {
@@ -620,17 +643,19 @@ impl QueueReader {
         }
     }
 
-    /// Has deliveries wait while it is not sure whose the topic is.
+    /// Makes the reader hold deliveries back while this broker's ownership of the topic is
+    /// unconfirmed.
     pub(super) fn guard(&mut self, ownership: Ownership, is_strict: bool) {
         self.guard = Some(Box::new(Guard { ownership, is_strict }));
     }
 
-    /// Says how the client is told of a delivery that is taken away.
+    /// Registers the callback that notifies the client of revoked deliveries.
     pub fn on_revoked(&self, revoke: Revoke) {
         self.shared.revoke.get_or_init(|| revoke);
     }
 
-    /// Says goodbye: what the consumer holds goes back and is not counted as an attempt.
+    /// Closes the stream gracefully: the consumer's in-flight messages are requeued without
+    /// counting an attempt.
     pub fn close(self) {
         self.shared.is_clean.store(true, Ordering::Release);
     }

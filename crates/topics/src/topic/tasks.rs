@@ -1,6 +1,7 @@
-//! What the rest of the broker asks of a topic about its tasks.
+//! Task queue requests to a topic's actor, and validation of task attributes on publish.
 //!
-//! Law: a topic knows that its messages may go out of order before the first such message is in its log.
+//! Invariant: a topic is marked as reordering before the first message that can be delivered out of
+//! order reaches its log.
 
 use super::claim::Claim;
 use super::message::{Message, Reply};
@@ -12,12 +13,13 @@ use danube_core::task::{Task, attribute};
 use danube_core::{Fault, Offset, SubscriptionName};
 
 pub(crate) enum TaskCall {
-    /// How many deliveries the tombstone of this tree has taken away.
+    /// Counts the deliveries that were revoked by cancelling the task tree `root`.
     Interrupted {
         root: String,
         reply: Reply<u32>,
     },
-    /// Makes a claim with one subscription, or with all; answers where it had an effect, once a restart would know.
+    /// Applies a settlement to one subscription, or to all if `None`. Replies, once it is
+    /// journaled, with the subscriptions that it affected.
     Change {
         subscription: Option<SubscriptionName>,
         claim: Claim,
@@ -29,36 +31,36 @@ pub(crate) enum TaskCall {
     },
 }
 
-/// Which tasks somebody looks at.
+/// Selects the tasks to inspect.
 pub enum Wanted {
     At(Vec<Offset>),
-    /// About so many of each kind.
+    /// Unfinished tasks, up to roughly this many in each state.
     Unfinished(usize),
 }
 
 #[derive(Default)]
 pub struct Seen {
-    /// Consumers with an open stream.
+    /// Number of consumers with an open stream.
     pub consumers: u64,
-    /// Unfinished tasks, of all subscriptions together.
+    /// Number of unfinished tasks across all subscriptions.
     pub backlog: u64,
     pub tasks: Vec<SeenTask>,
 }
 
 pub struct SeenTask {
     pub offset: Offset,
-    /// `None` where the topic has none.
+    /// The subscription that this status belongs to; `None` if the topic has no subscription.
     pub subscription: Option<SubscriptionName>,
     pub standing: Standing,
-    /// Who runs it.
+    /// Name of the worker that is running the task.
     pub worker: Option<String>,
 }
 
 impl TopicHandle {
-    /// Holds the attributes of a message that is about to be published against what they may be.
+    /// Validates the task attributes of a message before it is published.
     ///
     /// # Errors
-    /// `Invalid`, naming the attribute.
+    /// `Invalid`, naming the offending attribute.
     pub fn admit_task<'a>(
         &self,
         mut attributes: impl Iterator<Item = (&'a str, &'a str)>,
@@ -82,7 +84,8 @@ impl TopicHandle {
         Ok(())
     }
 
-    /// Returns once a tombstone that the catalog has holds here, with the number of deliveries that it took away.
+    /// Waits until the committed cancellation of task tree `root` is applied to this topic. Returns
+    /// the number of deliveries that it revoked.
     pub async fn interrupted(&self, root: String) -> Result<u32, Fault> {
         self.call(|reply| Message::Tasks(Box::new(TaskCall::Interrupted { root, reply }))).await
     }

@@ -1,48 +1,48 @@
-//! The figures of one topic partition that anybody may look at without asking its actor.
+//! Gauges of a topic partition that can be read without a request to its actor.
 //!
-//! The actor writes them when it brings its gauges up to date, at most once a second and not at all
-//! while it is idle; that costs a few stores. So a look at ten thousand topics wakes none of them.
-//!
-//! Law: each figure is right by itself; two of them may be of different moments.
+//! The actor stores them in atomics at most once a second, and never while idle, so listing
+//! thousands of topics wakes none of them. Values are read individually and may come from different
+//! updates.
 
 use danube_core::Tick;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// How long a rate holds after it was measured, in milliseconds: a topic that does nothing is not
-/// measured any more.
+/// How long a measured rate stays valid, in milliseconds. An idle topic is not measured, so older
+/// rates read as 0.
 const RATE_AGE_MAX_MS: u64 = 2_500;
 
-/// Sums over the subscriptions of a topic partition.
+/// Totals over all subscriptions of a topic partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sums {
     pub subscriptions: u64,
-    /// Consumers with an open stream.
+    /// Number of consumers with an open stream.
     pub consumers: u64,
-    /// Unfinished messages.
+    /// Number of messages that subscriptions have not finished processing.
     pub backlog: u64,
-    /// Subscriptions that have some and no consumer.
+    /// Number of subscriptions that have a backlog but no consumer.
     pub unattended: u64,
     pub in_flight: u64,
     pub waiting: u64,
     pub blocked: u64,
-    /// Being copied to the dead-letter topic.
+    /// Number of messages being copied to the dead-letter topic.
     pub dead_lettering: u64,
-    /// Finished so far, counted from the beginning of the log: only differences mean something.
+    /// Number of messages finished since the start of the log. Only differences between readings
+    /// are meaningful.
     pub(crate) finished: u64,
 }
 
-/// A topic partition's figures.
+/// A snapshot of a topic partition's gauges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Vital {
     pub sums: Sums,
     pub producers: u64,
-    /// Messages per 1,000 s.
+    /// Publish rate, in messages per 1,000 seconds.
     pub published_rate: u64,
     pub finished_rate: u64,
 }
 
-/// Where the actor leaves them.
+/// A topic partition's gauges, written by its actor and readable from any thread.
 #[derive(Debug, Default)]
 pub struct Vitals {
     subscriptions: AtomicU64,
@@ -57,25 +57,25 @@ pub struct Vitals {
     published_rate: AtomicU64,
     finished_rate: AtomicU64,
     measured_at: AtomicU64,
-    /// The actor waits for nothing but a call.
+    /// Whether the actor is idle, with no deadline pending.
     at_rest: AtomicBool,
 }
 
 impl Vitals {
-    /// Notes whether the actor waits for nothing but a call: no deadline, and no figure to bring up to
-    /// date.
+    /// Records whether the actor is idle, with no deadline or gauge update pending.
     pub(super) fn rest(&self, at_rest: bool) {
         self.at_rest.store(at_rest, Release);
     }
 
-    /// Whether the actor rests, with nothing unfinished and nobody who listens but so many guests.
+    /// Returns whether the actor is idle, the backlog is empty, and the only connected consumers
+    /// are the `guests` non-pinning ones.
     pub fn are_at_rest(&self, guests: u64) -> bool {
         self.at_rest.load(Acquire)
             && self.consumers.load(Relaxed) == guests
             && self.backlog.load(Relaxed) == 0
     }
 
-    /// The figures as they were measured last; a rate of long ago is none.
+    /// Returns the most recent gauge values. Rates older than [`RATE_AGE_MAX_MS`] read as 0.
     pub fn read(&self, now: Tick) -> Vital {
         let is_fresh = now.0.saturating_sub(self.measured_at.load(Relaxed)) <= RATE_AGE_MAX_MS;
         let rate = |rate: &AtomicU64| if is_fresh { rate.load(Relaxed) } else { 0 };
@@ -98,7 +98,7 @@ impl Vitals {
     }
 }
 
-/// The actor's side: it remembers what it measured last, for the rates.
+/// The counter values at the previous gauge update, from which the actor computes rates.
 #[derive(Debug)]
 pub(super) struct Measured {
     published: u64,
@@ -107,12 +107,13 @@ pub(super) struct Measured {
 }
 
 impl Measured {
-    /// What is there when the topic is loaded, from which the first rate counts.
+    /// Records the baseline counters from which the next rates are computed.
     pub(super) fn start(published: u64, sums: &Sums) -> Measured {
         Measured { published, finished: sums.finished, subscriptions: sums.subscriptions }
     }
 
-    /// Leaves the figures of now; what came since the last time came within `span_ms`.
+    /// Stores the current gauge values. Rates are the counter increases since the previous update,
+    /// divided by `span_ms`.
     pub(super) fn write(
         &mut self,
         vitals: &Vitals,
@@ -122,11 +123,12 @@ impl Measured {
         producers: u64,
         sums: &Sums,
     ) {
-        // So many offsets at once were left out after a failover, and are no messages.
+        // An increase beyond `u32::MAX` is the offset gap left by a failover, not real messages.
         let rate =
             |count: u64| u32::try_from(count).map_or(0, u64::from) * 1_000_000 / span_ms.max(1);
         let published_rate = rate(published.saturating_sub(self.published));
-        // Another subscription changes what counts as finished without anything being finished.
+        // Adding or removing a subscription changes the finished total although no message was
+        // processed.
         let finished_rate = match sums.subscriptions == self.subscriptions {
             true => rate(sums.finished.saturating_sub(self.finished)),
             false => 0,
@@ -165,10 +167,10 @@ mod tests {
         assert_eq!((read.published_rate, read.finished_rate, read.producers), (500_000, 20_000, 2));
         let later = vitals.read(Tick(8_000));
         assert_eq!((later.published_rate, later.finished_rate), (0, 0));
-        // A new subscription at the end of the log has all before it finished at once.
+        // A new subscription at the end of the log counts all earlier messages as finished.
         measured.write(&vitals, Tick(9_000), 1_000, 600, 2, &sums(630, 2));
         assert_eq!(vitals.read(Tick(9_000)).finished_rate, 0);
-        // A cursor that was put back finishes nothing.
+        // Rewinding a cursor does not count as finishing messages.
         measured.write(&vitals, Tick(9_500), 1_000, 600, 2, &sums(40, 2));
         assert_eq!(vitals.read(Tick(9_500)).finished_rate, 0);
     }

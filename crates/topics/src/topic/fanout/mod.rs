@@ -1,6 +1,6 @@
-//! A topic that keeps nothing: from memory to whoever listens now.
+//! Non-reliable topics, which deliver messages from memory to the consumers currently attached.
 //!
-//! Law: a publish never waits for a consumer, and nothing of it touches the log.
+//! Invariant: a publish never waits for a consumer and never writes to the log.
 
 mod offsets;
 mod replies;
@@ -35,7 +35,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use subscription::FanoutSubscription;
 
-/// A topic that keeps nothing.
+/// The dispatcher of a non-reliable topic, which fans messages out from memory without storing
+/// them.
 pub(super) struct FanoutTopic {
     deps: Arc<TopicDeps>,
     topic: Arc<TopicIdentity>,
@@ -43,7 +44,7 @@ pub(super) struct FanoutTopic {
     metrics: Arc<TopicMetrics>,
     signals: Arc<Signals>,
     subscriptions: BTreeMap<SubscriptionName, FanoutSubscription>,
-    /// Messages that a subscription hands out, per second; 0 is no limit.
+    /// Maximum messages dispatched per second per subscription; 0 means unlimited.
     dispatch_rate: u32,
     cancelled: Tombstones,
 }
@@ -75,7 +76,8 @@ impl FanoutTopic {
         }
     }
 
-    /// Gives `count` records their offsets and hands them to every subscription; the first offset.
+    /// Assigns offsets to `count` records and dispatches them to every subscription. Returns the
+    /// first offset.
     fn hand_out(
         &mut self,
         count: usize,
@@ -92,7 +94,7 @@ impl FanoutTopic {
             })?;
             batch.push(Delivered { offset: first.plus(index), attempt: 1, record });
         }
-        // Only now, so that what cannot be read uses none.
+        // Advance the offset counter only after parsing, so that an invalid batch uses no offsets.
         self.offsets.take(batch.len() as u64);
         if !self.cancelled.is_empty() {
             batch.retain(|it| {
@@ -107,10 +109,11 @@ impl FanoutTopic {
 }
 
 impl Dispatch for FanoutTopic {
-    /// What is not kept cannot be recognised either, so numbers begin anew at every opening.
+    /// Opens a producer with its sequence numbers reset: a non-reliable topic stores nothing to
+    /// deduplicate against.
     fn open_producer(&mut self, id: ProducerId, reply: Reply<OpenedProducer>) {
         let opened = Opened { epoch: 1, last_sequence: 0 };
-        // A client that went away does not want the answer.
+        // The client may have disconnected.
         let _ = reply.send(Ok(OpenedProducer { id, opened }));
     }
 
@@ -152,7 +155,8 @@ impl Dispatch for FanoutTopic {
         }
     }
 
-    /// The catalog has nothing for a subscription that keeps nothing, and makes none ahead.
+    /// Does nothing: non-reliable subscriptions have no catalog settings and are not created before
+    /// a consumer attaches.
     fn follow(&mut self, _: Tick, _: &SubscriptionName, _: &catalog::Subscription) {}
 
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
@@ -193,12 +197,13 @@ impl Dispatch for FanoutTopic {
         Ok(OpenedStream { reader, subscription, envelope, cursor })
     }
 
-    /// Accepted without effect: nothing is kept that could be settled.
+    /// Accepts acks and nacks without effect, because a non-reliable topic does not track
+    /// deliveries.
     fn settle(&mut self, _: Tick, _: &SubscriptionName, claims: Vec<Claim>, done: Settling) {
         done(Ok(claims.iter().map(|_| Outcome::default()).collect()));
     }
 
-    /// Nothing is kept that one could go back to.
+    /// Rejects the seek, because a non-reliable topic stores no messages.
     fn seek(
         &mut self,
         _: Tick,
@@ -224,7 +229,7 @@ impl Dispatch for FanoutTopic {
         self.cancelled = cancelled.clone();
     }
 
-    /// Nothing is kept, so nobody holds anything.
+    /// Replies with empty results, because a non-reliable topic tracks no tasks.
     fn tasks(&mut self, _: Tick, call: TaskCall, _: &dyn Fn(ConsumerId) -> String) {
         match call {
             TaskCall::Interrupted { reply, .. } => drop(reply.send(Ok(0))),
@@ -242,7 +247,7 @@ impl Dispatch for FanoutTopic {
     }
 
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
-        // What drained concerns nobody: there are no timers and no room to give back.
+        // Discard drain notifications: there are no ack timers to start and no credit to return.
         self.signals.take_drained();
         for key in self.signals.take_closed() {
             let mut each = self.subscriptions.values_mut();
@@ -257,7 +262,7 @@ impl Dispatch for FanoutTopic {
             .collect()
     }
 
-    /// Nothing is collected.
+    /// Does nothing, because a non-reliable topic does not batch output.
     fn flush(&mut self, _: Tick) {}
 
     fn next_deadline(&self) -> Option<Tick> {

@@ -1,16 +1,16 @@
-//! Offsets of a topic that keeps nothing.
+//! Offset assignment for non-reliable topics.
 
 use danube_core::{Incarnation, Offset};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Offsets of a `NonReliable` topic: they cost no write, and never repeat, because each start of
-/// the process counts from its own incarnation and an unloaded topic goes on where it was.
+/// The in-memory offset counter of a `NonReliable` topic. Offsets never repeat: each broker
+/// incarnation has its own range, and the counter survives unloading the topic.
 #[derive(Clone)]
 pub(crate) struct VolatileOffsets(Arc<AtomicU64>);
 
 impl VolatileOffsets {
-    /// Messages that one start of the process can number per topic: 2^40.
+    /// Each broker incarnation can assign 2^40 offsets per topic.
     const START_BITS: u32 = 40;
 
     pub(crate) fn starting(incarnation: Incarnation) -> VolatileOffsets {
@@ -21,7 +21,8 @@ impl VolatileOffsets {
         Offset(self.0.load(Ordering::Relaxed))
     }
 
-    /// Takes so many from [`next`](Self::next) on; the topic's actor alone does.
+    /// Reserves `count` offsets starting at [`next`](Self::next). Only the topic's actor may call
+    /// this.
     pub(super) fn take(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }

@@ -1,6 +1,7 @@
-//! Subscriptions for replies: official clients make one for each request, so it must cost next to nothing.
+//! Ephemeral reply subscriptions. Upstream clients create one per request, so they must be cheap.
 //!
-//! Law: such a one is in no catalog, and ends with its consumer.
+//! A reply subscription is never stored in the catalog, and is removed when its consumer
+//! disconnects.
 
 use super::super::{Subscribe, TopicIdentity};
 use danube_broker_telemetry::Clock;
@@ -9,10 +10,11 @@ use danube_core::task::REPLY_SUBSCRIPTION;
 use danube_core::{Delivery, Offset, SubscriptionId};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Their numbers have this bit, which no catalog counts up to.
+/// Bit set in the ids of ephemeral subscriptions. Ids assigned by the catalog never reach it.
 const EPHEMERAL: u32 = 1 << 31;
 
-/// What stands for the catalog's record, if the wish is for such a subscription.
+/// Returns an in-memory substitute for the catalog entry if the request is for a reply subscription
+/// on a non-reliable topic.
 pub(crate) fn ephemeral(topic: &TopicIdentity, wish: &Subscribe) -> Option<Subscription> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let is_for_replies = wish.subscription.as_str().starts_with(REPLY_SUBSCRIPTION);

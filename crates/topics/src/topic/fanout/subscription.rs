@@ -1,9 +1,8 @@
-//! One subscription of a `NonReliable` topic: in memory, to whoever listens now.
+//! A subscription of a `NonReliable` topic, which delivers from memory to its current consumers.
 //!
-//! Each consumer has a bounded queue; when it is full the oldest message in it is dropped and
-//! counted, so a slow consumer of telemetry sees the present rather than the past, and never
-//! holds up anybody else. Who receives a message is decided by the same pickers as for reliable
-//! subscriptions.
+//! Each consumer has a bounded queue. When it is full, the oldest message is dropped and counted,
+//! so a slow consumer receives recent messages and never delays others. Consumer selection is the
+//! same as for reliable subscriptions.
 
 use super::super::TopicIdentity;
 use super::super::describe::SubscriptionDescription;
@@ -25,7 +24,7 @@ use std::sync::Arc;
 
 /// How long a subscription without consumers is kept.
 pub(super) const IDLE_MAX_MS: u64 = 60_000;
-/// How long a consumer may take from subscribing to opening its stream before it counts as gone.
+/// Time allowed between subscribing and opening a stream, after which a consumer counts as gone.
 const OPENING_MAX_MS: u64 = 10_000;
 
 struct Consumer {
@@ -76,7 +75,7 @@ impl FanoutSubscription {
         }
     }
 
-    /// Whether `consumer` may attach now with subscription type `kind`.
+    /// Checks whether `consumer` may attach with subscription type `kind`.
     pub(super) fn admit(
         &self,
         now: Tick,
@@ -91,7 +90,7 @@ impl FanoutSubscription {
         }
     }
 
-    /// Attaches a consumer; what is published before it opens its stream waits in its queue.
+    /// Attaches a consumer. Messages published before it opens its stream wait in its queue.
     pub(super) fn attach(
         &mut self,
         now: Tick,
@@ -120,12 +119,12 @@ impl FanoutSubscription {
     fn insert(&mut self, now: Tick, signals: &Arc<Signals>, consumer: ConsumerId) {
         self.generation += 1;
         let key = StreamKey { subscription: self.id, consumer, generation: self.generation };
-        // What was taken concerns nobody.
+        // A non-reliable topic ignores drain counts, so use the highest wake-up threshold.
         let queue = ConsumerQueue::new(key, Arc::clone(signals), u32::MAX);
         self.consumers.insert(consumer, Consumer { queue, opened: false, attached_at: now });
     }
 
-    /// Opens the consumer's stream; one it had before ends.
+    /// Opens the consumer's stream, ending its previous stream if it has one.
     pub(super) fn open(
         &mut self,
         now: Tick,
@@ -161,19 +160,19 @@ impl FanoutSubscription {
         }
     }
 
-    /// Ends all streams, because the topic stops.
+    /// Ends all consumer streams of this subscription with the reason `end`.
     pub(super) fn end_streams(&mut self, end: &Ended) {
         for (_, consumer) in self.consumers.drain() {
             consumer.queue.end(end.clone());
         }
     }
 
-    /// Sets how many messages it hands out per second; 0 is no limit.
+    /// Sets the dispatch rate limit in messages per second; 0 means unlimited.
     pub(super) fn set_rate(&mut self, per_second: u32) {
         self.rate.set(per_second);
     }
 
-    /// Hands deliveries, one behind the other, to whom they belong, or counts them as dropped.
+    /// Dispatches each message, in order, to the selected consumer, or counts it as dropped.
     pub(super) fn publish(&mut self, now: Tick, batch: &[Delivered]) {
         if self.rate.is_limited() {
             return batch.iter().for_each(|delivery| self.publish_within_rate(now, delivery));
@@ -184,7 +183,7 @@ impl FanoutSubscription {
         }
     }
 
-    /// What is above the rate is dropped and counted.
+    /// Dispatches one message, or counts it as dropped if the dispatch rate limit is reached.
     fn publish_within_rate(&mut self, now: Tick, delivery: &Delivered) {
         if self.rate.wait_ms(now) > 0 {
             return self.metrics.dropped(1);
@@ -193,7 +192,8 @@ impl FanoutSubscription {
         self.publish_one(delivery);
     }
 
-    /// The consumer that gets everything, if there is one.
+    /// Returns the consumer that receives all of the subscription's messages, if there is exactly
+    /// one.
     fn sole_taker(&mut self) -> Option<ConsumerId> {
         match self.kind {
             SubscriptionType::Exclusive | SubscriptionType::Failover => {
@@ -238,7 +238,8 @@ impl FanoutSubscription {
         }
     }
 
-    /// When the subscription has been without consumers for too long.
+    /// Returns when the subscription will be removed for having no consumers; `None` while it is in
+    /// use.
     pub(super) fn expires_at(&self) -> Option<Tick> {
         if is_ephemeral(self.id) && self.connected() == 0 {
             let expected =
@@ -252,12 +253,13 @@ impl FanoutSubscription {
         self.consumers.values().filter(|consumer| consumer.opened).count() as u64
     }
 
-    /// Brings the gauges up to date.
+    /// Updates the subscription's active consumers gauge.
     pub(super) fn measure(&self) {
         self.metrics.active_consumers(self.connected());
     }
 
-    /// Messages that nobody got.
+    /// Returns the number of messages that no consumer received, because they were dropped or
+    /// matched no key filter.
     pub(super) fn lost(&self) -> u64 {
         self.metrics.unmatched_total() + self.metrics.dropped_total()
     }
