@@ -80,7 +80,7 @@ impl Audit {
         if let Some(missed) = missed
             && let Err(fault) = self.write(AuditEntry { missed, ..entry }).await
         {
-            tracing::error!(%fault, "a denial is not in the audit log");
+            tracing::error!(%fault, "cannot write a denied request to the audit log");
         }
     }
 

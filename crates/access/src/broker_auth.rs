@@ -37,6 +37,6 @@ impl BrokerAuth {
 pub(crate) fn no_broker(why: NoBroker) -> Fault {
     Fault::new(
         FaultKind::Unauthenticated,
-        format!("the caller is no broker of this cluster: {why}"),
+        format!("the caller is not a broker of this cluster: {why}"),
     )
 }

@@ -294,7 +294,7 @@ async fn accept(incoming: &mut TcpIncoming, seats: &Arc<Seats>) -> Arrived {
                 ) => {}
             // Back off: an immediate retry would fail the same way and spin.
             Some(Err(error)) => {
-                tracing::debug!(address = seats.name, %error, "nobody can be let in");
+                tracing::debug!(address = seats.name, %error, "cannot accept a connection");
                 tokio::time::sleep(PAUSE).await;
             }
             None => std::future::pending().await,

@@ -43,7 +43,7 @@ impl BrokerStatus {
                     status.metrics.keep(status.figures(), status.clock.elapsed(), Clock::wall());
                 };
                 if let Err(error) = tokio::task::spawn_blocking(keep).await {
-                    tracing::error!(%error, "no figures are kept any more");
+                    tracing::error!(%error, "statistics collection has stopped");
                     return;
                 }
             }

@@ -101,7 +101,7 @@ impl Broker {
         let view = meta.view();
         started::check(&log_dir, found, view.incarnation(), view.log_opened_by(meta.node()))?;
         if let Some(Started { incarnation: last_start, accepted: true }) = found {
-            tracing::warn!(log = %log_dir.display(), "the log is taken as it is, as somebody has accepted what is lost");
+            tracing::warn!(log = %log_dir.display(), "opening the log as it is, because the operator accepted the data loss");
             let accept = AcceptLog { last_start, is_empty: last_start.0 == 0 };
             meta.propose(accept, Clock::wall()).await?;
         }
@@ -172,13 +172,13 @@ impl Broker {
         self.parts.stopping.cancel();
         // Streams end first, so that the connections have nothing left to wait for.
         if tokio::time::timeout(DRAIN_TIMEOUT, self.parts.topics.stop_all()).await.is_err() {
-            tracing::warn!("the log has not answered the last writes of some topics");
+            tracing::warn!("the log has not confirmed the last writes of some topics");
         }
         tokio::time::sleep(REOPEN_PAUSE).await;
         self.stop.cancel();
         let drained = async { while self.servers.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
-            tracing::warn!("some connections did not drain; they are cut");
+            tracing::warn!("some connections did not drain; closing them");
             self.servers.shutdown().await;
         }
         self.parts.finish_uploading().await;
@@ -198,7 +198,8 @@ fn check(options: &BrokerOptions) -> Result<(), StartError> {
     }
     if options.policies.max_message_size == 0 {
         return Err(StartError::Options(
-            "policies.max_message_size is 0, so no message could be published; give bytes".into(),
+            "policies.max_message_size is 0, so no message could be published; set a size in \
+             bytes".into(),
         ));
     }
     Ok(())
@@ -218,7 +219,8 @@ fn broker_url(options: &BrokerOptions, bound: SocketAddr) -> String {
         }
         None => {
             if bound.ip().is_unspecified() {
-                tracing::warn!(%bound, "clients are told the address they must reach this broker at; set --advertised-addr, since {bound} means any address");
+                tracing::warn!(%bound, "clients may be unable to reach this broker; set --advertised-addr, since \
+                     {bound} is a wildcard address");
             }
             format!("{scheme}://{bound}")
         }
@@ -230,7 +232,7 @@ async fn start_incarnation(meta: &Meta) -> Result<Incarnation, StartError> {
     match meta.propose(change, Clock::wall()).await? {
         Outcome::IncarnationStarted { incarnation } => Ok(incarnation),
         other => Err(StartError::Refused(Fault::internal(format!(
-            "asked for an incarnation, got {other:?}"
+            "unexpected catalog response to the request for an incarnation: {other:?}"
         )))),
     }
 }

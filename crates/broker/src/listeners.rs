@@ -45,7 +45,7 @@ impl Listeners {
 async fn bind_extra_admin(address: SocketAddr) -> Option<(TcpListener, SocketAddr)> {
     match bind("extra-admin", address).await {
         Ok((listener, address)) => {
-            tracing::info!(%address, "administration is also served at the extra address");
+            tracing::info!(%address, "the admin API is also served at the extra address");
             Some((listener, address))
         }
         Err(error) => {

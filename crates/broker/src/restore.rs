@@ -40,7 +40,8 @@ const NO_BUFFER: &str = "none";
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreFailed {
     /// The target directory contains files but no log that a broker has opened.
-    #[error("{} has files already, and no log that this broker has had open; a log is restored on an empty machine", .0.display())]
+    #[error("{} has files already, but no log that this broker has opened; restore requires an empty \
+         directory", .0.display())]
     NotEmpty(PathBuf),
     /// Remote storage holds a cluster's logs, and this broker is not configured to restore a
     /// cluster.
@@ -56,7 +57,7 @@ pub enum RestoreFailed {
     #[error(transparent)]
     Log(#[from] RestoreError),
     /// The uploaded catalog snapshot cannot be decoded or updated.
-    #[error("the catalog that was shipped cannot be taken: {0}")]
+    #[error("cannot restore the uploaded catalog snapshot: {0}")]
     Catalog(#[from] Fault),
     /// The catalog cannot be written.
     #[error(transparent)]

@@ -73,7 +73,7 @@ impl Servers<'_> {
         let inside = Server::builder().add_routes(all.clone().into_internal_routes());
         self.tasks.spawn(async move {
             if let Err(error) = inside.serve_with_incoming_shutdown(called, stop).await {
-                tracing::error!(%error, "the console is not served any more");
+                tracing::error!(%error, "the console server has stopped");
             }
         });
         if let Some((listener, address)) = listeners.extra_admin {
@@ -156,7 +156,7 @@ impl Servers<'_> {
             let mut server = server().layer(MapRequestLayer::new(peer::hear));
             let router = server.add_routes(Routes::from(router));
             if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), stop).await {
-                tracing::error!(%error, "an address is not served any more");
+                tracing::error!(%error, "a listener has stopped");
             }
         });
     }

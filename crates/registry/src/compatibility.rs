@@ -55,7 +55,7 @@ async fn propose(schemas: &Schemas, change: SetCompatibility) -> Result<Promise,
             tracing::info!(%subject, mode = %promise.mode, "compatibility set");
             Ok(promise)
         }
-        other => Err(Fault::internal(format!("asked to set a mode, got {other:?}"))),
+        other => Err(Fault::internal(format!("unexpected catalog response to setting the compatibility mode: {other:?}"))),
     }
 }
 
@@ -65,7 +65,7 @@ pub async fn describe(
 ) -> Result<control::DescribeSubjectResponse, Fault> {
     let view = schemas.catalog.view();
     let subject = existing(view.subject(&request.subject), &request.subject)?;
-    let (_, latest) = subject.latest().expect("a subject that is shown has a version");
+    let (_, latest) = subject.latest().expect("a visible subject has at least one version");
     let topics = view.topics_of_subject(&request.subject).map(ToString::to_string).collect();
     Ok(control::DescribeSubjectResponse {
         schema_id: subject.id.0,

@@ -34,7 +34,7 @@ pub async fn latest(
 ) -> Result<proto::GetSchemaResponse, Fault> {
     let view = schemas.catalog.view();
     let subject = existing(view.subject(&request.subject), &request.subject)?;
-    let (number, version) = subject.latest().expect("a subject that is shown has a version");
+    let (number, version) = subject.latest().expect("a visible subject has at least one version");
     Ok(response(&request.subject, subject, number, version))
 }
 

@@ -24,7 +24,7 @@ fn of_subject(schemas: &Schemas, name: &SubjectName) -> Result<Vec<SchemaHistory
     let view = schemas.catalog.view();
     // Deleted subjects keep their history.
     let record = view.subject_record(name.as_str()).ok_or_else(|| {
-        Fault::not_found(format!("schema subject `{name}` not found: nobody has registered it"))
+        Fault::not_found(format!("schema subject `{name}` not found: it is not registered"))
     })?;
     Ok(record.history.iter().map(of_record).collect())
 }
@@ -74,5 +74,5 @@ fn of_topic(schemas: &Schemas, name: &TopicName) -> Result<Vec<SchemaHistoryEntr
 }
 
 fn text<T: Serialize + ?Sized>(value: &T) -> String {
-    serde_json::to_string(value).expect("plain data with text keys is JSON")
+    serde_json::to_string(value).expect("data with string keys serializes to JSON")
 }

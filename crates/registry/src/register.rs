@@ -75,7 +75,7 @@ pub async fn call(
                 return Ok(response(id.0, version, is_new, fingerprint));
             }
             Ok(other) => {
-                return Err(Fault::internal(format!("asked for a version, got {other:?}")));
+                return Err(Fault::internal(format!("unexpected catalog response to registering a version: {other:?}")));
             }
             // Retry only if a concurrent schema change explains the failure.
             Err(fault)

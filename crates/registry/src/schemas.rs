@@ -54,13 +54,13 @@ impl Schemas {
         work: impl FnOnce(&Compiled) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
         let _place = self.waiting.try_acquire().map_err(|_| {
-            Fault::exhausted(format!("{CHECKS_WAITING_MAX} schema checks wait for their turn"))
+            Fault::exhausted(format!("too many schema checks: {CHECKS_WAITING_MAX} are already queued"))
         })?;
-        let _turn = self.running.acquire().await.expect("it is never closed");
+        let _turn = self.running.acquire().await.expect("the semaphore is never closed");
         let compiled = Arc::clone(&self.compiled);
         let done = tokio::task::spawn_blocking(move || work(&compiled)).await;
         done.unwrap_or_else(|error| {
-            Err(Fault::internal(format!("a schema check did not come to its end: {error}")))
+            Err(Fault::internal(format!("a schema check did not complete: {error}")))
         })
     }
 

@@ -143,7 +143,7 @@ pub fn choose(
              topic `{topic}`"
         ))
     })?;
-    let (latest, _) = known.latest().expect("a subject that is shown has a version");
+    let (latest, _) = known.latest().expect("a visible subject has at least one version");
     let missing = |what: String| {
         Fault::precondition(format!(
             "schema subject `{subject}`: {what} not found; its latest version is {latest}"
@@ -185,6 +185,6 @@ pub async fn adopt(
     let by = format!("producer {producer}");
     let change = AdoptSchemaSubject { topic: topic.clone(), subject: subject.clone(), by };
     schemas.catalog.commit_and_wait(change).await?;
-    tracing::info!(%topic, %subject, schema_id, version, %producer, "the topic has the schema subject of its first producer");
+    tracing::info!(%topic, %subject, schema_id, version, %producer, "assigned the first producer's schema subject to the topic");
     Ok(())
 }

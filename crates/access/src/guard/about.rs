@@ -90,7 +90,8 @@ impl About {
         match self {
             About::Topic(name) if is_audit_topic(name) => Err(Fault::new(
                 FaultKind::Denied,
-                format!("`{name}` is an audit log: brokers write it, and nobody removes from it"),
+                format!("`{name}` is an audit log: only brokers write to it, and its entries cannot \
+                     be removed"),
             )),
             _ => Ok(()),
         }

@@ -190,7 +190,7 @@ async fn begun(control: &AccessControl, entry: &AuditEntry) -> Result<(), Fault>
     }
     let begun = AuditEntry { outcome: "begun".to_owned(), ..entry.clone() };
     control.audit.write(begun).await.map_err(|fault| {
-        Fault::retry(format!("nothing was changed, as the audit log says no: {}", fault.message))
+        Fault::retry(format!("nothing was changed, because the audit log write failed: {}", fault.message))
     })
 }
 
@@ -200,7 +200,7 @@ async fn done(
     refused: Option<&Fault>,
 ) -> Result<(), Fault> {
     control.audit.write(ended(entry, refused)).await.map_err(|fault| {
-        Fault::internal(format!("it was done, but is not in the audit log: {}", fault.message))
+        Fault::internal(format!("the operation succeeded, but is not in the audit log: {}", fault.message))
     })
 }
 
@@ -404,11 +404,11 @@ fn refused(why: &str) -> Fault {
 fn bearer(headers: &HeaderMap) -> Result<&str, Fault> {
     let mut given = headers.get_all(AUTHORIZATION).iter();
     let (Some(value), None) = (given.next(), given.next()) else {
-        return Err(refused("this broker asks for a token, and one"));
+        return Err(refused("this broker asks for a token; send exactly one"));
     };
     let token = value.to_str().ok().and_then(|text| text.split_once(' '));
     let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let (_, token) =
-        token.ok_or_else(|| refused("the header `authorization` is no bearer token"))?;
+        token.ok_or_else(|| refused("the `authorization` header is not a bearer token"))?;
     Ok(token.trim())
 }

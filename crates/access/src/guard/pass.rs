@@ -117,7 +117,7 @@ impl Pass {
             control.may(&view, who, *permission, &About::Topic(topic.clone())) != *may
         };
         if answers.iter().any(is_other) {
-            return Err(Fault::retry("what this client may do has changed"));
+            return Err(Fault::retry("this client's permissions have changed"));
         }
         Ok(())
     }

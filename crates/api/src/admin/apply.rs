@@ -306,7 +306,7 @@ async fn propose(
             });
             ends.collect()
         }
-        Ok(other) => vec![End::Failed(format!("asked for steps, got {other:?}")); batch.len()],
+        Ok(other) => vec![End::Failed(format!("unexpected catalog response to manifest steps: {other:?}")); batch.len()],
         Err(fault) => vec![End::Failed(fault.message); batch.len()],
     }
 }

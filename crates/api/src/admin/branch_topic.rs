@@ -88,7 +88,7 @@ async fn end(name: &TopicName, log: &TopicLog, until: Until) -> Result<Offset, F
             "topic `{name}` has no message at offset {offset}; it is empty"
         ))),
         Until::Offset(offset) => Err(Fault::precondition(format!(
-            "topic `{name}` has no message at offset {offset}; it has those from {} to {}",
+            "topic `{name}` has no message at offset {offset}; its offsets range from {} to {}",
             bounds.start,
             bounds.next.0 - 1
         ))),

@@ -190,7 +190,7 @@ pub(super) async fn force_move(
             let away = owners.max_by_key(|owner| view.broker(*owner).and_then(|it| it.away_since));
             away.unwrap_or(deps.catalog.node())
         }
-        _ => return Err(Fault::invalid("name a topic or a broker, and not both")),
+        _ => return Err(Fault::invalid("specify either a topic or a broker, not both")),
     };
     let outcome = deps.access.commit_and_wait_as(ForceMove { broker, topic }, &caller).await?;
     let topics = if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
@@ -332,7 +332,7 @@ pub(super) async fn leader(
     match deps.catalog.meta().stats().leader {
         Some(leader) => Ok(proto::BrokerResponse { leader: leader.to_string() }),
         None => Err(Fault::retry(
-            "no broker leads at the moment: more than half of those that vote must be there",
+            "the cluster has no leader: a majority of the voters must be reachable",
         )),
     }
 }
@@ -341,7 +341,7 @@ fn parse(broker: &str) -> Result<NodeId, Fault> {
     let malformed = |_| {
         let broker = broker.escape_debug();
         Fault::invalid(format!(
-            "`{broker}` is no number of a broker; `danube ctl brokers list` shows those that there are"
+            "`{broker}` is not a broker ID; list brokers with `danube ctl brokers list`"
         ))
     };
     broker.parse().map(NodeId).map_err(malformed)

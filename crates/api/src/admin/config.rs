@@ -64,7 +64,7 @@ pub(super) async fn export(
     }
     let Some(files) = &deps.config_files else {
         return Err(Fault::precondition(
-            "this broker is part of a program that has no configuration file",
+            "this broker is embedded in a program and has no configuration file",
         ));
     };
     let (format, content) = match request.format.to_ascii_lowercase().as_str() {
@@ -72,7 +72,7 @@ pub(super) async fn export(
         "json" => ("json", &files.json),
         other => {
             let other = other.escape_debug();
-            return Err(Fault::invalid(format!("`{other}` is no format; there are yaml and json")));
+            return Err(Fault::invalid(format!("unknown format `{other}`; expected yaml or json")));
         }
     };
     Ok(proto::ExportClusterConfigResponse {

@@ -25,7 +25,7 @@ pub(super) async fn list(
 ) -> Result<control::ListConnectionsResponse, Fault> {
     if !(1..=LEN_MAX).contains(&request.limit) {
         return Err(Fault::invalid(format!(
-            "cannot tell `{}` connections at once; ask for 1 to {LEN_MAX}",
+            "cannot list `{}` connections in one request; ask for 1 to {LEN_MAX}",
             request.limit
         )));
     }

@@ -29,7 +29,7 @@ pub(super) async fn call(
     if let Some(letters) = letters
         && deps.topics.remove_if_empty(&letters, caller.by("")).await?
     {
-        tracing::info!(topic = %letters, "deleted, as there were no dead letters");
+        tracing::info!(topic = %letters, "deleted the empty dead-letter topic");
         let mut deleted = deps.state.deleted_with_source.lock();
         if deleted.len() == REMEMBERED_MAX {
             deleted.pop_front();

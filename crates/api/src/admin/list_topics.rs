@@ -31,7 +31,8 @@ pub(super) fn check_broker(deps: &AdminDeps, id: &str) -> Result<NodeId, Fault> 
     known.into_iter().find(|known| known.to_string() == id).ok_or_else(|| {
         let id = id.escape_debug();
         Fault::not_found(format!(
-            "broker `{id}` not found; `danube ctl brokers list` shows those that there are, such as {node}"
+            "broker `{id}` not found; `danube ctl brokers list` shows the broker IDs, such \
+             as {node}"
         ))
     })
 }

@@ -32,7 +32,7 @@ pub(super) async fn drift(
         let owners: Vec<&str> = view.owners().map(|(owner, _)| owner).collect();
         let known = if owners.is_empty() { "nobody has".to_owned() } else { owners.join(", ") };
         return Err(Fault::not_found(format!(
-            "owner `{}` has applied no manifest; those who have: {known}",
+            "owner `{}` has applied no manifest; known owners: {known}",
             owner.escape_debug()
         )));
     }

@@ -188,7 +188,7 @@ fn existing_namespace(deps: &AdminDeps, name: &str) -> Result<NamespaceName, Fau
     let name = NamespaceName::parse(name)?;
     if deps.catalog.view().namespace(&name).is_none() {
         return Err(Fault::not_found(format!(
-            "namespace `{name}` not found; `danube ctl namespaces list` shows what is there"
+            "namespace `{name}` not found; list namespaces with `danube ctl namespaces list`"
         )));
     }
     Ok(name)

@@ -114,7 +114,7 @@ impl From {
     fn parse(request: &control::PeekMessagesRequest) -> Result<From, Fault> {
         match (&request.position, &request.subscription) {
             (Some(_), Some(_)) => Err(Fault::invalid(
-                "a position and a subscription are two places to begin at; leave one of them out",
+                "specify either a start position or a subscription, not both",
             )),
             (Some(position), None) => Position::parse(position).map(From::Position),
             (None, Some(name)) => SubscriptionName::parse(name).map(From::Cursor),

@@ -60,7 +60,7 @@ impl Claim {
     fn take(deps: &Arc<AdminDeps>, name: &TopicName, topic: TopicId) -> Result<Claim, Fault> {
         if !deps.state.replaying.lock().insert(topic) {
             return Err(Fault::retry(format!(
-                "a batch of `{name}` is being replayed by somebody else; try again in a moment"
+                "another replay of `{name}` is in progress; try again in a moment"
             )));
         }
         Ok(Claim { deps: Arc::clone(deps), topic })
@@ -82,7 +82,7 @@ pub(super) async fn call(
     // Run the batch in its own task, so that published messages are still recorded as replayed if
     // the client disconnects and this future is dropped.
     let batch = tokio::spawn(plan.run(Arc::clone(deps)));
-    batch.await.map_err(|error| Fault::internal(format!("the replay broke off: {error}")))?
+    batch.await.map_err(|error| Fault::internal(format!("the replay was interrupted: {error}")))?
 }
 
 /// Maximum number of dead letters that one compatible API call replays.
@@ -213,12 +213,12 @@ impl Plan {
         }
         if request.payload.is_some() && request.offset.is_none() {
             return Err(Fault::invalid(
-                "a payload is for one dead letter; say which, by its offset",
+                "a replacement payload applies to a single dead letter; specify its offset",
             ));
         }
         if request.discard && (request.offset.is_none() || request.payload.is_some()) {
             return Err(Fault::invalid(
-                "one dead letter is discarded at a time, as it is; say which, by its offset",
+                "discard applies to a single, unmodified dead letter; specify its offset",
             ));
         }
         let payload = request.payload.map(Bytes::from);
@@ -307,7 +307,8 @@ impl Plan {
         let letter = letter.ok_or_else(|| {
             let Bounds { start, next } = self.log.bounds();
             Fault::not_found(format!(
-                "topic `{}` has no such dead letter at offset {offset}; it has {start} up to {next}",
+                "topic `{}` has no such dead letter at offset {offset}; its offsets range \
+                 from {start} up to {next}",
                 self.letters
             ))
         })?;

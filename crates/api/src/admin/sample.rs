@@ -52,7 +52,8 @@ fn count(name: &TopicName, asked: u32, otherwise: u32) -> Result<u32, Fault> {
         0 => Ok(otherwise),
         1..=MESSAGES_MAX => Ok(asked),
         _ => Err(Fault::invalid(format!(
-            "cannot look at the latest `{asked}` messages of topic `{name}`; say 1 to {MESSAGES_MAX}"
+            "cannot sample the latest `{asked}` messages of topic `{name}`; specify 1 to \
+             {MESSAGES_MAX}"
         ))),
     }
 }

@@ -39,7 +39,7 @@ pub(super) async fn get_role(
     let name = RoleName::parse(&request.name)?;
     let role = deps.catalog.view().role(&name).ok_or_else(|| {
         Fault::not_found(format!(
-            "role `{name}` does not exist; `danube ctl security roles list` shows those that do"
+            "role `{name}` does not exist; list roles with `danube ctl security roles list`"
         ))
     })?;
     Ok(proto::GetRoleResponse { role: Some(rights::role_definition(&role)) })
@@ -81,7 +81,8 @@ pub(super) async fn get_binding(
     let view = deps.catalog.view();
     let binding = view.binding(&key).ok_or_else(|| {
         Fault::not_found(format!(
-            "binding `{}` does not exist ({}); `danube ctl security bindings list` shows those that do",
+            "binding `{}` does not exist ({}); list bindings with `danube ctl security \
+             bindings list`",
             key.id, key.scope
         ))
     })?;
@@ -142,7 +143,7 @@ pub(super) async fn issue_token(
     let from = revoked.map_or(now, |(_, at)| WallMs(now.0.max(at.0 + SECOND_MS)));
     let issued = key.issue(principal, from, ttl_s.saturating_mul(SECOND_MS), true);
     if let Err(why) = key.verify(&issued.token, now) {
-        return Err(Fault::retry(format!("`{}` cannot have a token now: {why}", request.subject)));
+        return Err(Fault::retry(format!("cannot issue a token for `{}` now: {why}", request.subject)));
     }
     tracing::info!(principal = %issued.of.principal, by = caller.by(""), "token issued");
     Ok(proto::IssueTokenResponse {

@@ -30,7 +30,7 @@ pub(super) async fn configure(
         "object_store" => Some(StorageMode::ObjectStore),
         other => {
             return Err(Fault::invalid(format!(
-                "`{}` is no storage mode; there are {LOCAL}, shared_fs and object_store",
+                "unknown storage mode `{}`; expected {LOCAL}, shared_fs or object_store",
                 other.escape_debug()
             )));
         }
@@ -92,7 +92,8 @@ pub(super) async fn try_out(storage: &Storage) -> Result<String, Fault> {
     match report.fault().map(|fault| storage.redact(&fault)) {
         None => Ok(place.to_string()),
         Some(fault) => Err(Fault::precondition(format!(
-            "the store at {place} cannot be trusted with a log: {fault}; danube tier doctor shows more"
+            "the object store at {place} failed the storage checks: {fault}; run danube tier \
+             doctor for details"
         ))),
     }
 }
@@ -183,7 +184,7 @@ pub(super) async fn topic_mode(
     }
     if known.iter().any(|it| it.persistence() > level) && !request.force {
         return Err(Fault::precondition(format!(
-            "topic `{topic}` promises more than {}; with force it does no more",
+            "topic `{topic}` requires stronger persistence than {}; use force to downgrade it",
             request.storage_mode
         )));
     }

@@ -34,7 +34,7 @@ pub(super) async fn list(
         .collect();
     match wanted {
         Some(pattern) if templates.is_empty() => Err(Fault::not_found(format!(
-            "template `{pattern}` not found; `danube ctl templates list` shows what is there"
+            "template `{pattern}` not found; list templates with `danube ctl templates list`"
         ))),
         _ => Ok(control::ListTemplatesResponse { templates }),
     }

@@ -25,7 +25,8 @@ pub(super) async fn call(
             drain::run(&deps.catalog, moves, drain::MOVES_MAX, CALL_TIMEOUT / 2).await.first()
     {
         return Err(Fault::precondition(format!(
-            "topic `{stays}` is not with another broker yet; danube ctl brokers moves shows whether it is on its way"
+            "topic `{stays}` has not moved to another broker yet; check progress with danube \
+             ctl brokers moves"
         )));
     }
     for partition in partitions {

@@ -40,7 +40,7 @@ async fn open(
     caller: Caller,
     consumer: ConsumerId,
 ) -> Result<ConsumerStream, Fault> {
-    let unknown = || Fault::not_found(format!("no topic here has a consumer {consumer}"));
+    let unknown = || Fault::not_found(format!("consumer {consumer} not found on this broker"));
     let topic = consumer.topic().ok_or_else(unknown)?;
     let handle = deps.topics.get_by_id(topic).await?.ok_or_else(unknown)?;
     let (peer, wire, pass) =

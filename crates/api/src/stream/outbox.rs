@@ -673,7 +673,7 @@ impl SettleAnswer {
 impl Drop for SettleAnswer {
     fn drop(&mut self) {
         let settled = self.settled.take().unwrap_or_else(|| {
-            let failure = "the topic stopped before it took this in; ask again".to_owned();
+            let failure = "the topic stopped before it processed this request; ask again".to_owned();
             proto::Settled { queue: self.of.0, id: self.of.1, failure, ..Default::default() }
         });
         self.outbox.tell(|state| {

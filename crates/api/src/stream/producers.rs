@@ -309,7 +309,7 @@ fn lay_out(
                 if !goes_on {
                     runs.push(Run::new(producer, sequence, (count, bytes.len() - range.start)));
                 }
-                let run = runs.last_mut().expect("pushed when there was none");
+                let run = runs.last_mut().expect("a run was pushed if the list was empty");
                 if traces && let Some(parent) = parent(bytes, &checked) {
                     run.traced.push((run.records.len() as u64, parent));
                 }

@@ -263,7 +263,8 @@ impl Reader {
         let wish = Wish::parse(request);
         if !self.outbox.open_consumer(number, wish.as_ref().ok().map(Wish::subscription)) {
             return Err(Status::invalid_argument(format!(
-                "consumer `{number}` is open; give each consumer of a session a number of its own"
+                "consumer `{number}` is open already; use a unique number for each consumer \
+                 of a session"
             )));
         }
         self.consumers.insert(number, Arc::new(wish));

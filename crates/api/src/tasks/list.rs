@@ -37,7 +37,7 @@ pub(super) async fn call(
 ) -> Result<ListTasksResponse, Fault> {
     if !request.state.is_empty() && !STATES.contains(&request.state.as_str()) {
         let (state, known) = (request.state.escape_debug(), STATES.join(", "));
-        return Err(Fault::invalid(format!("`{state}` is no state of a task; there are {known}")));
+        return Err(Fault::invalid(format!("unknown task state `{state}`; expected one of {known}")));
     }
     let one: Option<TaskId> =
         Some(&request.task).filter(|it| !it.is_empty()).map(|it| it.parse()).transpose()?;

@@ -162,7 +162,7 @@ impl TopicGate {
         }
         if let Some(count) = self.tell(schemas.clock.now()) {
             let fault = misfit.fault(schemas, &self.topic, rules);
-            tracing::warn!(topic = %self.topic, policy = %rules.policy, count, "{fault}; taken all the same");
+            tracing::warn!(topic = %self.topic, policy = %rules.policy, count, "{fault}; accepted anyway");
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ impl Misfit {
         let subject = &rules.subject;
         let why = match self {
             Misfit::NoSubject => {
-                format!("nobody has registered its schema subject `{subject}`; register it first")
+                format!("its schema subject `{subject}` is not registered; register it first")
             }
             Misfit::NoId => format!(
                 "the message has no schema_id and the topic wants schema subject `{subject}`; \
@@ -277,7 +277,8 @@ impl Misfit {
             // The id may be that of another tenant's subject.
             Misfit::OtherId(id) if schemas.access.security().tokens.is_some() => {
                 format!(
-                    "the message has schema_id {id}, and the topic wants schema subject `{subject}`"
+                    "the message has schema_id {id}, but the topic requires schema subject \
+                     `{subject}`"
                 )
             }
             Misfit::OtherId(id) => {

@@ -41,7 +41,7 @@ pub(super) async fn call(
     let most = if deps.catalog.in_cluster() { merge::ASKED_MAX } else { ROWS_MAX };
     if request.limit > most {
         return Err(Fault::invalid(format!(
-            "cannot tell `{}` topics at once; ask for at most {most}",
+            "cannot list `{}` topics in one request; the maximum is {most}",
             request.limit
         )));
     }

@@ -86,7 +86,7 @@ async fn run(
     };
     let subscribe = first.subscribe.take();
     let subscribe = subscribe
-        .ok_or_else(|| End::breach("the first request of a Consume stream has `subscribe`"))?;
+        .ok_or_else(|| End::breach("the first request of a Consume stream must set `subscribe`"))?;
     // Reject topic patterns, which a session would accept.
     TopicName::parse(&subscribe.topic)?;
     if let Some(url) =
@@ -145,7 +145,7 @@ async fn forward_requests(
         let proto::ConsumeRequest { subscribe, credit, id, acks, nacks, extensions, close } =
             request;
         if subscribe.is_some() {
-            return Err(End::breach("only the first request of a stream has `subscribe`"));
+            return Err(End::breach("only the first request of a stream may set `subscribe`"));
         }
         let mut rest = proto::ClientFrame { credits: credits(credit), ..Default::default() };
         if id > 0 || !acks.is_empty() || !nacks.is_empty() || !extensions.is_empty() {
