@@ -100,7 +100,7 @@ pub fn check() -> Result<(), String> {
     match descriptors() {
         DESCRIPTORS_MIN.. => Ok(()),
         few => Err(format!(
-            "this process may have {few} files and connections open, and needs {DESCRIPTORS_MIN}; \
+            "the open-file limit of this process is {few}, but it needs {DESCRIPTORS_MIN}; \
              raise the limit with `ulimit -n`, or LimitNOFILE of its service"
         )),
     }
@@ -175,9 +175,9 @@ impl Seats {
             tracing::warn!(
                 address = self.name,
                 max = self.max,
-                "no more connections are taken at this address; raise the limit of open files \
-                 (`ulimit -n`, LimitNOFILE) if there are to be more. \
-                 danube_connections_refused_total counts them"
+                "connection limit reached at this address; to accept more, raise the limit \
+                 of open files (`ulimit -n`, LimitNOFILE). danube_connections_refused_total \
+                 counts refused connections"
             );
         }
         seat

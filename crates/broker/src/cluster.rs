@@ -82,8 +82,8 @@ fn raft_address(options: &BrokerOptions, listener: &TcpListener) -> Result<Strin
     match options.advertised_host() {
         Some(host) => Ok(format!("{host}:{}", bound.port())),
         None if bound.ip().is_unspecified() => Err(StartError::Options(format!(
-            "other brokers cannot connect to {bound}, which means any address; say where this one is with \
-             --advertised-addr HOST:PORT"
+            "other brokers cannot connect to the wildcard address {bound}; set this broker's \
+             address with --advertised-addr HOST:PORT"
         ))),
         None => Ok(bound.to_string()),
     }

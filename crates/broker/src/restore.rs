@@ -46,8 +46,9 @@ pub enum RestoreFailed {
     /// Remote storage holds a cluster's logs, and this broker is not configured to restore a
     /// cluster.
     #[error(
-        "{0} has the logs of a cluster. One broker goes on with all of them: start it with --mode cluster, without \
-         --seed-nodes, --join and --restore-owner stays; others join it afterwards"
+        "{0} has the logs of a cluster. Restore all of them on one broker: start it with \
+         --mode cluster, without --seed-nodes, --join and --restore-owner stays; other \
+         brokers join it afterwards"
     )]
     Cluster(String),
     /// Remote storage cannot be opened.

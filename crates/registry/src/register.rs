@@ -132,8 +132,8 @@ pub(crate) fn facts(
 fn refused(subject: &SubjectName, answer: &Answer) -> Fault {
     let Verdict { breaks, .. } = &answer.verdict;
     let mut text = format!(
-        "schema subject `{subject}` promises {} compatibility, which the new version breaks in {} \
-         {}",
+        "schema subject `{subject}` requires {} compatibility, which the new version breaks \
+         in {} {}",
         answer.mode,
         breaks.len(),
         if breaks.len() == 1 { "place" } else { "places" },

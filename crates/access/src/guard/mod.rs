@@ -386,8 +386,8 @@ impl AccessControl {
         Err(Fault::new(
             FaultKind::Denied,
             format!(
-                "`{who}` lacks {needed} on {about}; who manages the cluster can give a role that has \
-                 it: `danube ctl security bindings create`"
+                "`{who}` lacks {needed} on {about}; a cluster administrator can grant a role \
+                 with this permission: `danube ctl security bindings create`"
             ),
         ))
     }

@@ -58,8 +58,8 @@ pub(super) async fn export(
     let own = deps.catalog.node().0;
     if let Some(other) = request.broker_id.filter(|asked| *asked != own) {
         return Err(Fault::precondition(format!(
-            "this is broker {own}, and only broker {other} knows what it was started with; ask it with \
-             --endpoint: danube ctl brokers list has the addresses"
+            "this is broker {own}, and only broker {other} can report its own configuration; \
+             connect to it with --endpoint: danube ctl brokers list has the addresses"
         )));
     }
     let Some(files) = &deps.config_files else {

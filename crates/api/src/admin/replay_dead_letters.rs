@@ -393,8 +393,8 @@ impl Plan {
             None => {
                 let origin = record.attribute(header::ORIGINAL_TOPIC).ok_or_else(|| {
                     Fault::precondition(format!(
-                        "it has no `{}`, so it is not known where it came from; name a topic with \
-                         --to",
+                        "the dead letter has no `{}`, so its source topic is unknown; name a \
+                         topic with --to",
                         header::ORIGINAL_TOPIC
                     ))
                 })?;
@@ -474,8 +474,8 @@ impl Plan {
             Fault::new(
                 error.kind(),
                 format!(
-                    "it cannot be noted what was replayed of `{}`, so it will be replayed once \
-                     more: {error}",
+                    "cannot record the replay progress of `{}`, so these dead letters will \
+                     be replayed again: {error}",
                     self.letters
                 ),
             )

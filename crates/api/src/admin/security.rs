@@ -125,7 +125,7 @@ pub(super) async fn issue_token(
 ) -> Result<proto::IssueTokenResponse, Fault> {
     let key = deps.access.security().tokens.as_ref().ok_or_else(|| {
         Fault::precondition(
-            "this broker asks nobody for a token, so there is nothing to sign one with; start it with \
+            "this broker does not require tokens, so it has no signing key; start it with \
              `--auth-mode auto-tls`",
         )
     })?;

@@ -35,8 +35,8 @@ pub(super) async fn call(
             let drained = deps.topics.drain(id, Drain::Unload);
             timeout(CALL_TIMEOUT, drained).await.map_err(|_| {
                 Fault::retry(format!(
-                    "topic `{partition}` is being unloaded, and the log has not answered its last \
-                     writes for {} s; it goes on by itself",
+                    "topic `{partition}` is being unloaded, but the log has not confirmed \
+                     its last writes after {} s; the unload continues in the background",
                     CALL_TIMEOUT.as_secs()
                 ))
             })?;

@@ -22,8 +22,8 @@ pub(super) fn attach(
     let partitions = view.partitions(topic);
     match partitions.first() {
         Some(first) if first != topic && is_exclusive => Err(Fault::precondition(format!(
-            "topic `{topic}` has {} partitions, and an exclusive producer holds one; name it, such as \
-             `{first}`",
+            "topic `{topic}` has {} partitions, but an exclusive producer writes to only \
+             one; name a partition, such as `{first}`",
             partitions.len()
         ))),
         first => Ok(first.unwrap_or(topic).clone()),

@@ -267,8 +267,9 @@ fn admit(producer: &Producer, first_sequence: u64, count: u32) -> Result<(), Ref
     let is_number = (1..u64::MAX - u64::from(MESSAGES_MAX)).contains(&first_sequence);
     if !is_number || count == 0 || count > MESSAGES_MAX {
         let reason = format!(
-            "topic `{topic}`: a batch of {count} messages from sequence number {first_sequence} on; \
-             a batch has 1 to {MESSAGES_MAX} messages, and the first one ever has number 1"
+            "topic `{topic}`: invalid batch of {count} messages starting at sequence number \
+             {first_sequence}; a batch has 1 to {MESSAGES_MAX} messages, and sequence numbers \
+             start at 1"
         );
         return Err(Refused::new(proto::Refusal::Invalid, reason));
     }

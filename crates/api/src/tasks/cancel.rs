@@ -62,8 +62,9 @@ async fn needs_expired(deps: &TaskDeps, name: &TopicName, root: &str) -> Result<
         && (horizon <= oldest.at || has_unfinished(deps, name, topic, oldest.at).await?)
     {
         return Err(Fault::exhausted(format!(
-            "topic `{name}` remembers as many cancelled trees as it can, and still needs the oldest, `{}`; work off its \
-             backlog, shorten its retention time, or cancel many tasks by one root",
+            "topic `{name}` has reached its limit of cancelled task trees and still needs \
+             the oldest, `{}`; process its backlog, shorten its retention time, or cancel \
+             many tasks by one root",
             oldest.root.escape_debug()
         )));
     }
