@@ -84,16 +84,16 @@ pub(super) async fn try_out(storage: &Storage) -> Result<String, Fault> {
     let store = place.open().map_err(|error| Fault::precondition(closed(error)))?;
     let report = tokio::time::timeout(PROBE_TIMEOUT, probe(&store)).await.map_err(|_| {
         Fault::precondition(format!(
-            "the object store at {place} did not pass the storage checks within {} s; is it \
-             reachable from the broker?",
+            "the store at {place} did not show within {} s that it can be trusted with a \
+             log; is it reachable from the broker?",
             PROBE_TIMEOUT.as_secs()
         ))
     })?;
     match report.fault().map(|fault| storage.redact(&fault)) {
         None => Ok(place.to_string()),
         Some(fault) => Err(Fault::precondition(format!(
-            "the object store at {place} failed the storage checks: {fault}; run danube tier \
-             doctor for details"
+            "the store at {place} cannot be trusted with a log: {fault}; danube tier doctor \
+             shows more"
         ))),
     }
 }
