@@ -125,7 +125,7 @@ impl RemotePublisher for Peers {
 /// the gateway retries the call.
 pub(crate) fn lost(why: &str) -> Status {
     let mut status =
-        Status::unavailable(format!("the broker that serves the topic is away: {why}"));
+        Status::unavailable(format!("the broker that serves the topic is unreachable: {why}"));
     not_here(status.metadata_mut());
     status
 }

@@ -40,7 +40,8 @@ pub fn plan(
     let theirs = || view.topics().filter(|(name, it)| it.owner == broker && is_meant(name));
     let heirs = view.heirs(broker, theirs().map(|(name, _)| name)).ok_or_else(|| {
         Fault::precondition(format!(
-            "no other broker takes topics, so those of {broker} stay; activate one: danube ctl brokers activate"
+            "cannot move the topics of broker {broker}: no other broker accepts topics; \
+             activate one: danube ctl brokers activate"
         ))
     })?;
     let moves = theirs().zip(heirs);
@@ -105,7 +106,7 @@ async fn give_all(catalog: &CatalogClient, reason: &str) {
                 CATALOG_TIMEOUT,
                 catalog.commit_and_wait(SetBrokerState { broker, state, reason }),
             );
-            said.await.map_err(|_| Fault::retry("the catalog does not answer"))??;
+            said.await.map_err(|_| Fault::retry("the catalog does not respond"))??;
         }
         let moves = plan(&catalog.view(), broker, |name| !is_audit_topic(name))?;
         Ok::<_, Fault>((moves.len(), run(catalog, moves, MOVES_MAX, STOP_TIMEOUT).await.len()))
@@ -115,9 +116,9 @@ async fn give_all(catalog: &CatalogClient, reason: &str) {
         // This is the only broker, or the whole cluster is shutting down.
         () = catalog.until(is_last) => {}
         drained = drain => match drained {
-            Ok((topics, 0)) => tracing::info!(topics, reason, "other brokers serve its topics"),
-            Ok((topics, stayed)) => tracing::warn!(topics, stayed, "not all topics have moved in time"),
-            Err(fault) => tracing::warn!(%fault, "its topics stay on this broker"),
+            Ok((topics, 0)) => tracing::info!(topics, reason, "this broker's topics have moved to other brokers"),
+            Ok((topics, stayed)) => tracing::warn!(topics, stayed, "timed out before all topics moved to other brokers"),
+            Err(fault) => tracing::warn!(%fault, "topics were not moved and stay on this broker"),
         },
     }
 }
@@ -166,7 +167,8 @@ pub async fn when_stalled(
             waited_s += 1;
             if waited_s == FAILING_S {
                 tracing::error!(
-                    "the log's disk has not answered for {FAILING_S} s; others serve what they can of this broker's topics"
+                    "the log's disk has not responded for {FAILING_S} s; this broker's \
+                     topics fail over to other brokers where possible"
                 );
                 availability.set_stalled(true);
                 topics.fence();

@@ -130,7 +130,7 @@ impl Restored {
             tokio::select! {
                 biased;
                 () = failovers.stopping.cancelled() => Err(Fault::retry("the broker is stopping")),
-                () = called_off => Err(Fault::retry("the failover was called off")),
+                () = called_off => Err(Fault::retry("the failover was cancelled")),
                 found = failovers.restore( owner, orphans, &disk, dir) => found,
             }
         })?;
@@ -192,7 +192,8 @@ impl Restored {
         }
         let unshipped = || {
             Fault::retry(
-                "this broker's own log is not shipped; see danube ctl cluster storage status",
+                "this broker's own log is not being uploaded; see danube ctl cluster storage \
+                 status",
             )
         };
         let inheritance = failovers.storage.states().ok_or_else(unshipped)?.inherit().await;
@@ -220,7 +221,7 @@ impl Restored {
     ) -> Result<(), Fault> {
         let view = failovers.catalog.view();
         let storage =
-            view.storage().ok_or_else(|| Fault::retry("there is no shared store any more"))?;
+            view.storage().ok_or_else(|| Fault::retry("remote storage is no longer configured"))?;
         let root = storage
             .backend
             .parse()
@@ -228,7 +229,7 @@ impl Restored {
         let root = root.map_err(|error| Fault::retry(error.to_string()))?;
         let [former, own] = [owner, failovers.catalog.node()].map(storage::prefix);
         let inherited = failovers.store.inherit(&self.log, logs, |files| {
-            tracing::info!(broker = %owner, files = files.len(), "sealed files are inherited");
+            tracing::info!(broker = %owner, files = files.len(), "adopted sealed segments of the failed broker");
             let brought = failovers.stopping.run_until_cancelled(inheritance.bring(
                 &root,
                 [&former, &own],
@@ -339,7 +340,7 @@ impl Failovers {
                 let is_away =
                     self.catalog.view().broker(*owner).and_then(|it| it.away_since).is_some();
                 if let (Err(fault), true) = (outcome, is_away) {
-                    tracing::warn!(broker = %owner, %fault, "topics of a broker that is away cannot be taken over yet");
+                    tracing::warn!(broker = %owner, %fault, "cannot fail over the topics of an unreachable broker yet");
                     tokio::time::sleep(AGAIN).await;
                 }
             }
@@ -409,7 +410,7 @@ impl Failovers {
                 Err(fault) if fault.kind == FaultKind::Retry => tokio::time::sleep(AGAIN).await,
                 Err(fault) => return Err(fault),
                 Ok(_) => {
-                    tracing::info!(count = take.topics.len(), "topics are taken over");
+                    tracing::info!(count = take.topics.len(), "took over the topics of the failed broker");
                     return Ok(());
                 }
             }

@@ -125,7 +125,7 @@ impl Place {
         }
         let Some(broker) = view.broker(owner) else {
             return Place::Nowhere(format!(
-                "broker {owner} serves it, and nobody knows where that is"
+                "the topic is served by broker {owner}, whose address is unknown"
             ));
         };
         let is_client = path.starts_with("/danube.") && !path.starts_with("/danube.control.");
@@ -261,7 +261,7 @@ where
             let (metadata, bytes, extensions) = answer.into_parts();
             return Ok(Response::from_parts(metadata, decode(bytes)?, extensions));
         }
-        call.answer.into_inner().ok_or_else(|| Status::internal("a call has no answer"))
+        call.answer.into_inner().ok_or_else(|| Status::internal("a forwarded call returned no response"))
     })
 }
 
@@ -389,9 +389,9 @@ where
         let why = match timeout_at(Instant::now() + GATHER, answer).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(status)) => status.message().to_owned(),
-            Err(_) => "it takes too long".to_owned(),
+            Err(_) => "the request timed out".to_owned(),
         };
-        tracing::warn!(%broker, why, "a broker does not say what it has");
+        tracing::warn!(%broker, why, "cannot query a broker; its results are omitted");
         Err(broker)
     });
     let told = futures::future::join_all(told).await;
@@ -412,7 +412,7 @@ where
 async fn hold(gateway: &Gateway, (until, len): (Instant, usize), why: &str) -> Result<(), Status> {
     let Ok(_held) = gateway.held.try_acquire_many(1 + (len / HELD_LEN) as u32) else {
         let fault =
-            Fault::exhausted(format!("too many calls wait for brokers that are away: {why}"));
+            Fault::exhausted(format!("too many calls are waiting for unreachable brokers: {why}"));
         return Err(to_status(&fault));
     };
     if Instant::now() >= until {

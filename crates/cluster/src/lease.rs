@@ -80,10 +80,11 @@ impl Lease {
             let holds = self.is_held();
             match (std::mem::replace(&mut held, holds), holds) {
                 (true, false) => tracing::warn!(
-                    "this broker's lease has ended, as no leader confirms it; ordered subscriptions and workers wait on topics that \
-                 could fail over; see danube ctl cluster status"
+                    "this broker's lease expired because no leader renewed it; ordered \
+                     subscriptions and workers are paused on topics that could fail over; see \
+                     danube ctl cluster status"
                 ),
-                (false, true) => tracing::info!("this broker has its lease again"),
+                (false, true) => tracing::info!("this broker's lease was renewed"),
                 _ => {}
             }
             tokio::time::sleep(RENEW).await;

@@ -58,7 +58,7 @@ pub(crate) async fn serve(
         tokio::spawn(async move {
             let router = server().add_routes(Routes::from(router));
             if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), over).await {
-                tracing::warn!(%error, "nobody is told that this broker waits");
+                tracing::warn!(%error, "cannot serve the startup status of this broker");
             }
         });
     }

@@ -54,8 +54,9 @@ fn stranger(address: &str, why: &str) -> Unsent {
     // Drop the text after the semicolon, which is advice meant for clients.
     let why = why.split_once(';').map_or(why, |(why, _)| why);
     let why = format!(
-        "this broker and the one at {address} do not trust each other ({why}); start all with the same --auth-mode, and the same \
-         DANUBE_CLUSTER_SECRET or authority and secret of tokens"
+        "this broker and the one at {address} do not trust each other ({why}); start all \
+         with the same --auth-mode, and the same DANUBE_CLUSTER_SECRET or the same CA and \
+         token secret"
     );
     Unsent { is_refused: false, why }
 }
@@ -80,7 +81,7 @@ async fn run(
     let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
     let (listener, address) = match bound {
         Ok(bound) => bound,
-        Err(error) => return tracing::error!(%error, "other brokers cannot connect"),
+        Err(error) => return tracing::error!(%error, "cannot accept connections from other brokers"),
     };
     let router = guard.protect(RaftService(desk));
     let router = BrowserGuard::new(address).protect_grpc(router);
@@ -91,7 +92,7 @@ async fn run(
     );
     let serving = server().add_routes(Routes::from(router)).serve_with_incoming(door.stream());
     if let Err(error) = serving.await {
-        tracing::error!(%error, "other brokers are not served any more");
+        tracing::error!(%error, "the peer RPC server has stopped");
     }
 }
 

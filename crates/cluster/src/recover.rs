@@ -63,7 +63,7 @@ impl SuffixRecovery {
                 .map(|(id, _)| (id, reached.remove(&id).unwrap_or_default()))
                 .collect();
             if let Err(fault) = self.round(&mut reached).await {
-                tracing::warn!(%fault, "messages that only this disk has cannot be published again yet");
+                tracing::warn!(%fault, "cannot yet republish messages that exist only on this broker's disk");
                 tokio::time::sleep(AGAIN).await;
             }
         }
@@ -126,7 +126,7 @@ impl SuffixRecovery {
                     .publish_copies(Copies { topic: id.0, records, ..Copies::default() })
                     .await?;
             }
-            tracing::warn!(topic = %name, count, first = %read.start, "messages that a failover had left behind are published again");
+            tracing::warn!(topic = %name, count, first = %read.start, "republished messages that were left on this broker by a failover");
             *next = read.next;
         }
     }

@@ -29,7 +29,7 @@ pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
         async { Ok::<_, Failed>(danube_tier::retire(&store_of(&storage, broker)?).await?) };
     let marked = tokio::time::timeout(MARK_TIMEOUT, marked).await;
     let why = marked.unwrap_or_else(|late| Err(late.into())).err()?;
-    Some(format!("what it has in the shared store stays until somebody deletes it: {why}"))
+    Some(format!("the broker's data stays in remote storage until it is deleted manually: {why}"))
 }
 
 /// Periodically deletes the logs of removed brokers while this broker is the leader. Never returns.
@@ -53,7 +53,7 @@ async fn delete(catalog: &CatalogClient) -> Result<(), Failed> {
         let store = store_of(storage, broker)?;
         let objects = danube_tier::delete_retired(&store, SystemTime::now()).await?;
         if objects > 0 {
-            tracing::info!(%broker, objects, "the log of a broker that was removed is deleted");
+            tracing::info!(%broker, objects, "deleted the log of a removed broker");
         }
     }
     Ok(())

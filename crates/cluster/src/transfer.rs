@@ -186,7 +186,7 @@ impl Going<'_> {
             if !self.is_pending() {
                 return;
             }
-            tracing::warn!(topic = %name, %fault, "a topic waits until more than half of the brokers that vote are there");
+            tracing::warn!(topic = %name, %fault, "a topic move is waiting for a majority of the voting brokers to be reachable");
             let _ = timeout(AGAIN[0], revisions.changed()).await;
         }
     }
@@ -277,7 +277,7 @@ impl Transfers {
                         (pause, furthest) = (AGAIN[0], going.next);
                     }
                     let Going { name, to, .. } = &going;
-                    tracing::warn!(topic = %name, %to, %fault, "a topic cannot move yet; it is tried again");
+                    tracing::warn!(topic = %name, %to, %fault, "cannot move a topic yet; retrying");
                     // Back off, but wake early if the move is cancelled.
                     let until = Instant::now() + pause;
                     while let Ok(Ok(())) = timeout_at(until, revisions.changed()).await {
@@ -325,7 +325,7 @@ impl Transfers {
         // filled from remote storage.
         let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
         let (Some((log, mut may_go_on)), Some((_, topic))) = (coming, topic) else {
-            return Err(Fault::retry("it has restarted, or the move was called off; begin anew"));
+            return Err(Fault::retry("the target broker restarted or the move was cancelled; restart the transfer"));
         };
         // Move the lock into the closure, because the write continues even if the RPC is cancelled.
         let write = move || {
@@ -356,10 +356,10 @@ impl Transfers {
         let mut coming = self.coming.lock();
         let view = self.catalog.view();
         let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| comes(topic)) else {
-            return Err(Fault::retry(format!("topic number {id} is not to come here")));
+            return Err(Fault::retry(format!("topic number {id} is not being moved to this broker")));
         };
         if view.tail(self.catalog.node(), id).is_some() {
-            return Err(Fault::retry(format!("it still recovers what its disk has of `{name}`")));
+            return Err(Fault::retry(format!("the target broker is still recovering messages of `{name}` from its disk")));
         }
         let epoch = Epoch(topic.epoch.0.saturating_add(1));
         if let Some(earlier) = coming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {

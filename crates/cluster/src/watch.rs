@@ -33,7 +33,7 @@ pub async fn run(catalog: CatalogClient, availability: Arc<Availability>) {
     for count in (0..LOOKS_FOR_ORPHANS).cycle() {
         looks.tick().await;
         if let Err(fault) = look(catalog.meta(), &availability, count == 0).await {
-            tracing::debug!(%fault, "who is away is not known at the moment");
+            tracing::debug!(%fault, "cannot determine which brokers are unreachable at the moment");
         }
     }
 }
@@ -49,7 +49,7 @@ async fn look(meta: &Meta, availability: &Availability, for_orphans: bool) -> Re
             give_up(meta, meta.node()).await?;
         }
     } else if view.broker(meta.node()).is_some_and(|me| me.away_since.is_some()) {
-        tracing::warn!("the others had given this broker up; it is back");
+        tracing::warn!("this broker had been declared dead and has rejoined the cluster");
         return mark_alive(meta).await;
     }
     for broker in away(meta).await?.into_iter().filter(|broker| is_due(*broker)) {
@@ -59,7 +59,7 @@ async fn look(meta: &Meta, availability: &Availability, for_orphans: bool) -> Re
         if !away(meta).await?.contains(&broker) {
             continue;
         }
-        tracing::warn!(%broker, "nothing is heard of a broker; others serve what they can of its topics");
+        tracing::warn!(%broker, "a broker is unreachable; its topics fail over to other brokers where possible");
         give_up(meta, broker).await?;
     }
     Ok(())

@@ -98,7 +98,7 @@ impl Step<'_> {
         // disk must not block reconciliation forever.
         let ended = async { while ending.join_next().await.is_some() {} };
         if tokio::time::timeout(CALL_TIMEOUT, ended).await.is_err() {
-            tracing::warn!("the log does not answer the last writes of topics that are to end");
+            tracing::warn!("the log has not confirmed the last writes of topics that are being unloaded");
             ending.detach_all();
         }
     }

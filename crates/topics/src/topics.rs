@@ -291,8 +291,8 @@ impl Topics {
         let found = timeout(CALL_TIMEOUT, self.table.get(id, || self.make(id))).await;
         let found = found.map_err(|_| {
             Fault::retry(format!(
-                "topic `{name}` is being unloaded, and the log has not answered its last writes \
-                 for {} s; try again",
+                "topic `{name}` is being unloaded, and the log has not confirmed its last \
+                 writes for {} s; try again",
                 CALL_TIMEOUT.as_secs()
             ))
         })?;
@@ -533,7 +533,8 @@ impl Topics {
             )),
             Delivery::Reliable => Ok(self.deps.store.topic(topic.id, topic.epoch)),
             Delivery::NonReliable => Err(Fault::precondition(format!(
-                "topic `{name}` keeps no messages: it is NonReliable, and they go to who listens at that moment"
+                "topic `{name}` keeps no messages: it is NonReliable, so they go only to \
+                 connected consumers"
             ))),
         }
     }

@@ -50,12 +50,14 @@ impl Links {
                 let ca = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
                 let trust = BrokerTrust::new(&ca, key.clone()).map_err(|error| unreadable(error.to_string()))?;
                 trust.check_own(&tls.shown(), &host, Clock::wall()).map_err(|why| {
-                    format!("other brokers would not take this one for `{host}`: {why}; give it another (--tls-cert)")
+                    format!("other brokers would reject this broker's certificate for `{host}`: \
+                         {why}; use another certificate (--tls-cert)")
                 })?;
                 let credentials = Credentials { tls: true, ca: Some(ca), ..Credentials::default() };
                 (credentials, trust.introduction(&host), Some((tls.clone(), trust)))
             }
-            _ => return Err("brokers of a secured cluster know each other by their authority; name it with --ca-cert".to_owned()),
+            _ => return Err("brokers of a secured cluster need a CA certificate to verify each other; set it \
+                 with --ca-cert".to_owned()),
         };
         let introduction = Some(
             introduction.parse().map(Arc::new).map_err(|_| "--advertised-addr names no host")?,

@@ -100,7 +100,7 @@ impl Tunnel {
                 .ok()?;
             told.await.ok()
         });
-        let answer = answer.await.flatten().ok_or_else(|| lost("the stream to it has ended"))?;
+        let answer = answer.await.flatten().ok_or_else(|| lost("the tunnel stream to the broker has closed"))?;
         match Code::from(answer.code) {
             Code::Ok => Ok(Response::new(answer.body)),
             code => Err(Status::with_metadata(code, answer.text, unpack(&answer.metadata))),

@@ -33,7 +33,7 @@ pub(super) fn answers<S: ProducerService + ConsumerService + Clone>(
             let answer = match text.as_str() {
                 SEND => answer(request, |it| rpc.send_message(it)).await,
                 ACK => answer(request, |it| rpc.ack(it)).await,
-                _ => Err(Status::unimplemented("no such call goes through a tunnel")),
+                _ => Err(Status::unimplemented("this method cannot be forwarded through a tunnel")),
             };
             Ok(match answer {
                 Ok(body) => Tunnelled { number, body, ..Tunnelled::default() },

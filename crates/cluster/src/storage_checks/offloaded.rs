@@ -37,8 +37,9 @@ impl StorageChecks {
         match count {
             0 => Ok(()),
             count => Err(Fault::precondition(format!(
-                "{count} files of older messages of broker {node} are in the present store only; they come back, given room, \
-             after danube ctl cluster wal --clear-retention, and with storage.local_bytes_max 0"
+                "{count} offloaded segments of broker {node} exist only in the current \
+                 object store; to restore them to local disk (space permitting), run danube \
+                 ctl cluster wal --clear-retention and set storage.local_bytes_max to 0"
             ))),
         }
     }

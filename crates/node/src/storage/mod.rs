@@ -21,7 +21,7 @@ pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
     let (tell, told) = oneshot::channel();
     store.when_shipped(move |outcome| drop(tell.send(outcome)));
     let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, told).await else {
-        let why = "the shared store does not take the log; see danube ctl cluster storage status";
+        let why = "cannot upload the log to remote storage; see danube ctl cluster storage status";
         return Err(Fault::retry(why));
     };
     Ok(outcome?)

@@ -22,7 +22,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Error text while this broker is fenced and cannot reach the catalog leader.
 pub const CUT_OFF: &str =
-    "the other brokers have given this one up, and it cannot reach them; connect to another one";
+    "this broker was declared dead and cannot reach the other brokers; connect to another one";
 
 /// Error text during the initial upload of the existing log.
 const FILLING: &str = "it is still being given what this broker had before";
@@ -146,13 +146,14 @@ impl RemoteStorage {
             State::Local => "it is not configured any more".to_owned(),
             State::Ended(why) => {
                 return Err(Fault::precondition(format!(
-                    "its messages must be in the shared store, and this broker cannot write there: {why}"
+                    "the topic's messages must be uploaded to remote storage, and this \
+                     broker cannot write there: {why}"
                 )));
             }
         };
         let level = level.as_str();
         Err(Fault::exhausted(format!(
-            "with persistence {level} at most {} s may be missing in the shared store, and that is reached: {why}; \
+            "the upload lag has reached the limit of persistence {level}, {} s: {why}; \
              publish again in a moment, or see danube ctl cluster storage status",
             most.as_secs()
         )))
@@ -183,8 +184,9 @@ impl RemoteStorage {
         };
         why.map_or(Ok(()), |why| {
             Err(Fault::exhausted(format!(
-                "with persistence wal_buffered a write buffer must have each message: {why}; publish again in a moment, or \
-                 see danube ctl cluster write-buffer status"
+                "persistence wal_buffered requires each message to reach a write buffer: \
+                 {why}; publish again in a moment, or see danube ctl cluster write-buffer \
+                 status"
             )))
         })
     }
@@ -245,7 +247,7 @@ impl RemoteStorage {
 
     pub fn has(&self, disk: Arc<AwayDisk>) {
         let first = self.disk.set(disk).is_ok();
-        debug_assert!(first, "there is one disk");
+        debug_assert!(first, "the log has exactly one disk");
     }
 
     /// Returns how many segments of the log in `dir` are offloaded and exist only in remote
@@ -260,7 +262,7 @@ impl RemoteStorage {
 
     pub fn is_run_by(&self, task: AbortHandle) {
         let first = self.run_by.set(task);
-        debug_assert!(first.is_ok(), "one task ships");
+        debug_assert!(first.is_ok(), "only one upload task is started");
     }
 
     /// Waits for the initial upload, after which a restore would use this run's log. Returns
@@ -297,7 +299,7 @@ impl RemoteStorage {
         live.wanted.notify_one();
         let stored = live.told.wait_for(|shipped| shipped.end >= end);
         if !matches!(tokio::time::timeout(FINISH_TIMEOUT, stored).await, Ok(Ok(_))) {
-            tracing::warn!("the last moments of the log are not in the shared store");
+            tracing::warn!("the most recent log writes were not uploaded to remote storage");
         }
     }
 }

@@ -97,18 +97,18 @@ impl Shipper {
             let is_in_cluster = self.meta.view().broker(self.meta.node()).is_some();
             if is_in_cluster && matches!(failed, Failed::Ship(ShipError::Fenced(_))) {
                 tracing::warn!(
-                    "the others had given this broker up and fenced its log; it begins another one"
+                    "this broker was declared dead and its log was fenced; starting a new log"
                 );
                 self.reach_others(store).await;
                 continue;
             }
             if failed.is_final() {
-                tracing::error!(why, "the log is not shipped any more");
+                tracing::error!(why, "log uploads have stopped");
                 self.shared.set(State::Ended(why));
                 self.refuse_waiting(store);
                 return std::future::pending().await;
             }
-            tracing::warn!(why, "the log cannot be shipped; it is tried again");
+            tracing::warn!(why, "cannot upload the log; retrying");
             self.shared.set(State::Opening(Some(why)));
             tokio::time::sleep(PAUSE).await;
         }
@@ -133,7 +133,7 @@ impl Shipper {
         let (wanted, costs, states) = (shipping.wanted(), shipping.costs(), shipping.states());
         let buffering = self.keep_buffering(place.to_string(), run, told.clone());
         self.shared.set(State::Shipping(Live { told, pulse, wanted, costs, states }));
-        tracing::info!(%place, run, "the log is shipped");
+        tracing::info!(%place, run, "log uploads are working");
         tokio::select! {
             done = shipping.run(cutter, bases) => Ok(done?),
             never = buffering => match never {},

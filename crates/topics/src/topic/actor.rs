@@ -240,7 +240,7 @@ impl TopicActor {
                 let lives = self.shared.entrance.lives(now, producer);
                 let _ = reply.send(lives.then_some(()).ok_or_else(|| {
                     Fault::not_found(format!(
-                        "topic `{}` knows no producer {producer}",
+                        "topic `{}` has no producer {producer}",
                         self.shared.topic.name
                     ))
                 }));
@@ -268,7 +268,7 @@ impl TopicActor {
         }
         let name = |id| self.consumers.get(&id).map(|it| it.name.to_string());
         self.dispatch.tasks(now, call, &|id| {
-            name(id).unwrap_or_else(|| format!("consumer {id}, which is away"))
+            name(id).unwrap_or_else(|| format!("consumer {id}, which is disconnected"))
         });
     }
 
@@ -388,7 +388,7 @@ impl TopicActor {
     fn known(&self, consumer: ConsumerId) -> Result<&Consumer, Fault> {
         self.consumers.get(&consumer).ok_or_else(|| {
             Fault::not_found(format!(
-                "topic `{}` knows no consumer {consumer}",
+                "topic `{}` has no consumer {consumer}",
                 self.shared.topic.name
             ))
         })

@@ -297,8 +297,8 @@ impl TopicHandle {
 
     fn failed(&self) -> Fault {
         Fault::retry(format!(
-            "topic `{}` failed and is loaded again; it is not known whether the request took \
-             effect, so look before trying again",
+            "topic `{}` failed and is being reloaded; it is not known whether the request \
+             took effect, so check before trying again",
             self.0.topic.name
         ))
     }

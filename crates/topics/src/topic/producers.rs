@@ -73,8 +73,8 @@ impl Producers {
         });
         if let Some((_, other)) = in_the_way {
             return Err(Fault::precondition(format!(
-                "producer `{name}` cannot attach: producer `{}` is attached{}; \
-                 it gives way {SILENCE_MAX_MS} ms after its last sign of life",
+                "producer `{name}` cannot attach: producer `{}` is attached{}; it can be \
+                 replaced after {SILENCE_MAX_MS} ms of inactivity",
                 other.name,
                 if other.exclusive { " exclusively" } else { "" },
             )));

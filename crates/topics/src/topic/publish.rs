@@ -99,7 +99,7 @@ impl TopicHandle {
     /// the topic's limits. Always fsyncs, because the source discards its messages next.
     pub(crate) async fn append_copies(&self, records: Vec<Bytes>) -> Result<(), Fault> {
         let topic = &self.0.topic;
-        let keeps_nothing = || Fault::precondition(format!("topic `{}` keeps nothing", topic.name));
+        let keeps_nothing = || Fault::precondition(format!("topic `{}` does not store messages", topic.name));
         let log = self.0.log.as_ref().ok_or_else(keeps_nothing)?;
         self.0.deps.storage.check(topic.persistence())?;
         let (held, handle, began) = (self.hold()?, self.clone(), self.0.deps.clock.elapsed());

@@ -73,7 +73,8 @@ impl TopicHandle {
             .map_err(|it| refuse(it.message))?;
         if self.0.log.is_none() && task.deliver_at.is_some_and(|at| Clock::wall() < at) {
             return Err(refuse(format!(
-                "it keeps nothing, so nothing can wait for `{}`; use a task_queue",
+                "the topic does not store messages, so no task can wait for `{}`; use a \
+                 task_queue",
                 attribute::DELIVER_AT
             )));
         }

@@ -39,7 +39,7 @@ async fn run(topics: Weak<Topics>, mut queue: AuditQueue) {
             // The failed write may have been partly stored, so read the chain's end from the log
             // again.
             chain = None;
-            tracing::error!(%fault, "the audit log cannot be written; administration waits for it");
+            tracing::error!(%fault, "cannot write the audit log; admin operations are blocked until it is writable");
         }
         queue.is_failing.store(written.is_err(), Relaxed);
         for answer in waiting {

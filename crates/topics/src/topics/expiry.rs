@@ -83,7 +83,7 @@ impl Topics {
                     }
                 }
                 Ok(_) => {}
-                Err(fault) => tracing::warn!(%fault, "unused topics stay for now"),
+                Err(fault) => tracing::warn!(%fault, "cannot delete expired topics yet"),
             }
         }
         // Restart the idle timer of the topics that were not deleted.

@@ -68,7 +68,7 @@ async fn run(topics: Weak<Topics>, id: TopicId, mut changes: watch::Receiver<()>
                 0
             }
             Err(fault) => {
-                tracing::warn!(%fault, "a schedule cannot fire; it is tried again");
+                tracing::warn!(%fault, "a schedule failed to fire; retrying");
                 AGAIN_MS
             }
         };
@@ -216,7 +216,7 @@ fn admitted(handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
             .and_then(|()| handle.check_schema(tagged))
             .and_then(|()| handle.admit_task(attributes));
     if let Err(fault) = checked {
-        tracing::error!(%fault, schedule = message.attributes.get(attribute::SCHEDULE), "a firing is left out");
+        tracing::error!(%fault, schedule = message.attributes.get(attribute::SCHEDULE), "skipped a scheduled firing");
         handle.metrics().refused(fault.kind, 1);
         return None;
     }

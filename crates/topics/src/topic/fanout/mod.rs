@@ -88,7 +88,7 @@ impl FanoutTopic {
         for (index, bytes) in (0_u64..).zip(records) {
             let record = Record::parse(bytes).map_err(|error| {
                 Fault::internal(format!(
-                    "topic `{}`: cannot read a record of our own making: {error}",
+                    "topic `{}`: cannot decode a record that this broker encoded: {error}",
                     self.topic.name
                 ))
             })?;
@@ -212,7 +212,7 @@ impl Dispatch for FanoutTopic {
         reply: Reply<()>,
     ) -> Option<Offset> {
         let _ = reply.send(Err(Fault::precondition(format!(
-            "topic `{}` is NonReliable: its messages are not kept, so no cursor can be put",
+            "topic `{}` is NonReliable: its messages are not kept, so a cursor cannot be set",
             self.topic.name
         ))));
         None

@@ -172,7 +172,7 @@ async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
         implicit: true,
     });
     match deps.catalog.commit(change).await {
-        Ok(_) => Fault::retry(format!("dead-letter topic `{target}` was gone and is made anew")),
+        Ok(_) => Fault::retry(format!("dead-letter topic `{target}` was missing and is being recreated")),
         Err(fault) => fault,
     }
 }

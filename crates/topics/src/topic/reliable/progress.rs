@@ -80,7 +80,8 @@ impl ProgressJournal {
 
     /// Handles a failed journal write by scheduling a rewrite of all progress.
     pub(super) fn lost(&mut self, now: Tick, topic: &TopicIdentity) {
-        tracing::error!(topic = %topic.name, "cannot journal the progress of subscriptions; acks are refused until it is stated again");
+        tracing::error!(topic = %topic.name, "cannot write subscription progress to the journal; acks are refused until it is \
+             rewritten");
         self.journaled = Journaled::RestateAt(now.after_ms(RESTATE_DELAY_MS));
     }
 

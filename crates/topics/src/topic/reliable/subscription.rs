@@ -415,7 +415,7 @@ impl ReliableSubscription {
                 self.step(turn, Event::DeadLettered { offset });
             }
             Err(fault) => {
-                tracing::warn!(topic = %turn.topic.name, subscription = %self.name, %offset, reason = %fault, "dead-letter copy failed; it is tried again");
+                tracing::warn!(topic = %turn.topic.name, subscription = %self.name, %offset, reason = %fault, "dead-letter copy failed; retrying");
                 self.step(turn, Event::DeadLetterFailed { offset, reason: fault.message });
             }
         }
@@ -748,13 +748,14 @@ impl ReliableSubscription {
         let (topic, subscription) = (&turn.topic.name, &self.name);
         match note {
             Note::Unmatched(_) => {
-                tracing::debug!(%topic, %subscription, "a message matches nobody's key filter and is skipped");
+                tracing::debug!(%topic, %subscription, "skipped a message that matches no consumer's key filter");
             }
             Note::Nack(offset) => self.traced.end(offset, "nack"),
             Note::AckTimeout(offset) => self.traced.end(offset, "ack_timeout"),
             Note::ConsumerGone(offset) => self.traced.end(offset, "consumer_gone"),
             Note::Gap { first, end } => {
-                tracing::warn!(%topic, %subscription, %first, %end, "the log does not have messages that were not finished: retention took them, or a power loss; delivery goes on behind them");
+                tracing::warn!(%topic, %subscription, %first, %end, "unacknowledged messages are missing from the log because of retention or a \
+                     power loss; delivery continues after them");
             }
             _ => {}
         }

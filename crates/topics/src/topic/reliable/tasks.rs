@@ -159,8 +159,9 @@ impl ReliableTopic {
             let len = bytes.map_or(0, <[u8]>::len);
             if len > CHECKPOINT_LEN_MAX {
                 return Err(Fault::invalid(format!(
-                    "topic `{topic}`: a checkpoint or answer has {len} bytes, and at most {CHECKPOINT_LEN_MAX} are allowed; \
-                     keep it elsewhere, and say where"
+                    "topic `{topic}`: a checkpoint or answer has {len} bytes, and at most \
+                     {CHECKPOINT_LEN_MAX} are allowed; store it elsewhere and pass a \
+                     reference"
                 )));
             }
             let known = self

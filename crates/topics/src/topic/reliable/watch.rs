@@ -37,8 +37,8 @@ impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the subscription does not move though a consumer is free: {}; please report it, and \
-             restart the broker to set it going",
+            "the subscription is stalled although a consumer is free: {}; please report it, \
+             and restart the broker to resume delivery",
             self.why
         )
     }
