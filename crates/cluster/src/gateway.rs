@@ -389,7 +389,7 @@ where
         let why = match timeout_at(Instant::now() + GATHER, answer).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(status)) => status.message().to_owned(),
-            Err(_) => "the request timed out".to_owned(),
+            Err(_) => "it takes too long".to_owned(),
         };
         tracing::warn!(%broker, why, "cannot query a broker; its results are omitted");
         Err(broker)

@@ -29,7 +29,7 @@ pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
         async { Ok::<_, Failed>(danube_tier::retire(&store_of(&storage, broker)?).await?) };
     let marked = tokio::time::timeout(MARK_TIMEOUT, marked).await;
     let why = marked.unwrap_or_else(|late| Err(late.into())).err()?;
-    Some(format!("the broker's data stays in remote storage until it is deleted manually: {why}"))
+    Some(format!("what it has in the shared store stays until somebody deletes it: {why}"))
 }
 
 /// Periodically deletes the logs of removed brokers while this broker is the leader. Never returns.

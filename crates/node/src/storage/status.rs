@@ -22,7 +22,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Error text while this broker is fenced and cannot reach the catalog leader.
 pub const CUT_OFF: &str =
-    "this broker was declared dead and cannot reach the other brokers; connect to another one";
+    "the other brokers have given this one up, and it cannot reach them; connect to another one";
 
 /// Error text during the initial upload of the existing log.
 const FILLING: &str = "it is still being given what this broker had before";

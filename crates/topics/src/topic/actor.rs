@@ -268,7 +268,7 @@ impl TopicActor {
         }
         let name = |id| self.consumers.get(&id).map(|it| it.name.to_string());
         self.dispatch.tasks(now, call, &|id| {
-            name(id).unwrap_or_else(|| format!("consumer {id}, which is disconnected"))
+            name(id).unwrap_or_else(|| format!("consumer {id}, which is away"))
         });
     }
 
