@@ -1,4 +1,4 @@
-//! Goes on with a log that is not the one that the catalog knows.
+//! Adopts a message log that does not match the catalog, accepting data loss.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -8,20 +8,19 @@ use danube_core::intent::Delivery;
 use danube_core::name::{SubscriptionName, TopicName};
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["accepted", "accepted without any message"];
 
-/// More offsets than a topic uses between two lost logs. 8,191 times as many are still whole numbers
-/// for every client.
+/// Offsets skipped per lost log: more than a topic uses between two losses. 8,191 such gaps stay
+/// below 2^53, so every client can represent them exactly.
 pub(super) const OFFSETS: u64 = 1 << 40;
 const LOSSES_MAX: u64 = 8_191;
-/// More topics, schemas, or subscriptions of a topic than were made since a catalog was copied: the log
-/// knows them by numbers that such a catalog would give again.
+/// IDs skipped after a lost log. An outdated catalog could otherwise reuse topic, schema or
+/// subscription IDs that the log already contains.
 const NUMBERS: u32 = 1 << 20;
 
-/// Goes on with another log than the catalog's, because somebody has accepted what is lost by it. New
-/// messages of every topic get offsets above all that can have been promised, and what is made from now
-/// on gets numbers that the log has never seen.
+/// Adopts a log that does not match the catalog, after an operator has accepted the data loss.
+/// Offsets and IDs jump ahead so that none is reused.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -35,9 +34,9 @@ const NUMBERS: u32 = 1 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AcceptLog {
-    /// The last process start that the log has seen; 0 for none.
+    /// Latest incarnation recorded in the log; 0 if none.
     pub last_start: Incarnation,
-    /// Whether it has no message, so that subscriptions begin with the next one.
+    /// Whether the log is empty. If so, subscriptions restart at the next published message.
     pub is_empty: bool,
 }
 
@@ -63,7 +62,7 @@ impl AcceptLog {
         let names: Vec<TopicName> = catalog.topics().filter_map(reliable).collect();
         for name in names {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
-            // Failovers leave offsets out as well.
+            // Failovers also skip offsets, so the topic may already be past `first`.
             let first = first.max(topic.first_offset.plus(OFFSETS));
             topic.first_offset = first;
             let next = &mut topic.next_subscription.0;

@@ -7,7 +7,7 @@ use danube_core::ids::Offset;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "added",
     "unchanged",
@@ -16,11 +16,10 @@ pub(super) const OUTCOMES: &[&str] = &[
     "too many: invalid",
 ];
 
-/// Brings the number of partitions of a topic to `partitions`. The new ones are set up as the first
-/// one is, and have its subscriptions from their first message on, so that nothing that is
-/// published to them passes anybody by.
+/// Raises a topic's partition count. New partitions copy the first one's settings and
+/// subscriptions; the subscriptions start at offset 0, so they miss no message.
 ///
-/// Keys move: which partition a key goes to depends on their number.
+/// The mapping of keys to partitions changes with the count.
 ///
 /// ```
 /// # use danube_core::{FaultKind, TopicName, WallMs};
@@ -36,7 +35,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 pub struct AddPartitions {
     /// The base name of a partitioned topic.
     pub topic: TopicName,
-    /// How many it has from now on.
+    /// The new total number of partitions.
     pub partitions: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Gives a topic the subject of its first producer.
+//! Sets a topic's schema subject from its first producer.
 
 use super::configure_topic_schema::set;
 use super::delete_schema::unknown_subject;
@@ -9,7 +9,7 @@ use danube_core::name::TopicName;
 use danube_core::schema::SubjectName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "adopted",
     "unchanged",
@@ -18,8 +18,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "other subject: precondition",
 ];
 
-/// Gives a topic, and the other partitions of it that have none, a subject; the same again changes
-/// nothing, and another is refused.
+/// Sets the schema subject on each partition of a topic that has none. Idempotent; fails if the
+/// topic has a different subject.
 ///
 /// ```
 /// # use danube_core::{FaultKind, SubjectName, TopicName, WallMs};
@@ -39,9 +39,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 pub struct AdoptSchemaSubject {
     /// A topic or a topic partition.
     pub topic: TopicName,
-    /// The subject.
     pub subject: SubjectName,
-    /// Who brings it, as far as the broker knows.
+    /// Identity of the producer, as determined by the broker.
     pub by: String,
 }
 
@@ -67,7 +66,7 @@ impl AdoptSchemaSubject {
     }
 }
 
-/// The refusal of a producer that brings another subject than the topic has.
+/// Returns the error for a producer whose schema subject differs from the topic's.
 pub fn other_subject(topic: &TopicName, wanted: &SubjectName, has: &str) -> Fault {
     Fault::precondition(format!(
         "topic `{topic}` has schema subject `{has}` and cannot use `{wanted}`; use that subject, or \

@@ -1,6 +1,6 @@
-//! Takes steps of a plan that was made from a manifest.
+//! Applies the steps of a manifest plan.
 //!
-//! Law: a step is taken whole or not at all, and only while its object is as the plan found it.
+//! Invariant: each step is atomic, and applies only if its object is unchanged since planning.
 
 use super::{Change, Outcome, Stamp};
 use crate::object_fields::revision;
@@ -8,7 +8,7 @@ use crate::{AppliedRecord, Catalog, Fields, ObjectKey};
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "done",
     "conflict",
@@ -18,11 +18,11 @@ pub(super) const OUTCOMES: &[&str] = &[
     "steps in a step: invalid",
 ];
 
-/// Steps of one command.
+/// Maximum number of plan steps in one command.
 pub const APPLY_STEPS_MAX: usize = 256;
 
-/// Takes each step whose object still has the revision that the plan was made for. A step that is
-/// refused, or whose object has changed, leaves the others as they are.
+/// Applies each plan step whose object still has the expected revision. A rejected or conflicting
+/// step does not affect the others.
 ///
 /// ```
 /// # use danube_catalog::{*, change::*};
@@ -43,44 +43,43 @@ pub const APPLY_STEPS_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApplySteps {
-    /// Whose manifest it is.
+    /// Owner name of the manifest.
     pub owner: String,
-    /// Who applies it, as far as the broker knows.
+    /// Identity of the requester, as determined by the broker.
     pub by: String,
     /// At most [`APPLY_STEPS_MAX`].
     pub steps: Vec<ApplyStep>,
 }
 
-/// What is to be done to one object.
+/// The catalog changes that a manifest plan makes to one object.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApplyStep {
-    /// The object.
     pub object: ObjectKey,
-    /// The revision that it had when the plan was made; `None` when it did not exist.
+    /// The object's revision at planning time; `None` if it did not exist.
     pub expects: Option<u64>,
-    /// What is to change.
     pub changes: Vec<Change>,
-    /// What the manifest declares of it; `None` when it no longer does.
+    /// The declared fields to record as last applied; `None` if the manifest no longer declares the
+    /// object.
     pub record: Option<Fields>,
 }
 
-/// What became of a step.
+/// The result of applying one plan step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StepResult {
-    /// It was taken; what each of its changes did.
+    /// The step was applied. Holds the outcome of each of its changes.
     Done(Vec<Outcome>),
-    /// The object is not as it was planned for; nothing was changed.
+    /// The object was modified after planning; the step was not applied.
     Conflict,
-    /// One of its changes was refused; nothing was changed.
+    /// One of the step's changes was rejected; the step was not applied.
     Refused(Fault),
 }
 
 impl ApplySteps {
     pub(super) fn level(&self) -> u32 {
         let changes = self.steps.iter().flat_map(|step| &step.changes).map(Change::level);
-        // A step that only writes down what is declared names its object all the same.
+        // A step with no changes still stores its object key, which has a format level too.
         let objects = self.steps.iter().map(|step| step.object.level());
         changes.chain(objects).max().unwrap_or(0).max(4)
     }

@@ -1,4 +1,4 @@
-//! Gives a topic to a broker.
+//! Assigns a topic to a broker.
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, Topic};
@@ -7,7 +7,7 @@ use danube_core::ids::{Epoch, NodeId, TopicId, WallMs};
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "given",
     "given when it is released",
@@ -17,8 +17,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "fails over: retry",
 ];
 
-/// Gives a topic to a broker: when its owner has released it, or at once where that serves it no
-/// more. A new owner is a new epoch, in which nothing of earlier ones can be written.
+/// Assigns a topic to a broker, either immediately or once its owner releases it. Each change of
+/// owner starts a new epoch, which fences writes from earlier ones.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -31,13 +31,12 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AssignTopic {
-    /// The topic or topic partition.
     pub topic: TopicId,
-    /// The epoch that the proposer knows of. At another one somebody was faster.
+    /// Expected topic epoch. A mismatch means that a concurrent assignment won.
     pub epoch: Epoch,
-    /// The broker that is to serve it.
+    /// The broker that will own the topic.
     pub to: NodeId,
-    /// Whether its owner serves it no more, because it is gone.
+    /// Whether the current owner is gone, so the assignment need not wait for a release.
     pub is_free: bool,
 }
 
@@ -55,7 +54,7 @@ impl AssignTopic {
         if self.is_free {
             catalog.give(&name, self.to);
         } else if !(names_move && topic.moving_to == Some(self.to)) {
-            // No two moves have the same, whatever the clocks of their proposers say.
+            // The timestamp identifies the move, so it must increase despite clock skew.
             let later =
                 topic.assigned_at.filter(|_| names_move).map(|at| WallMs(at.0.saturating_add(1)));
             topic.moving_to = Some(self.to).filter(|to| *to != topic.owner);
@@ -65,7 +64,7 @@ impl AssignTopic {
     }
 }
 
-/// The topic of that number, if it is in that epoch.
+/// Returns the topic with this ID, or an error if it is missing or not at `epoch`.
 pub(super) fn at_epoch(
     catalog: &mut Catalog,
     id: TopicId,
@@ -80,15 +79,15 @@ pub(super) fn at_epoch(
     let topic = catalog.topic_mut(&name).expect("it was found by its number");
     if topic.epoch != epoch {
         return Err(Fault::retry(format!(
-            "topic `{name}` cannot be assigned: it is in epoch {}, and not in {epoch}; look who \
-             serves it now",
+            "topic `{name}` cannot be assigned: it is in epoch {}, not {epoch}; look up its \
+             current owner",
             topic.epoch
         )));
     }
     Ok((name, topic))
 }
 
-/// What is told of a topic after its assignment.
+/// Builds the `TopicAssigned` outcome from the topic's current state.
 pub(super) fn assigned(catalog: &Catalog, name: TopicName) -> Outcome {
     let topic = catalog.topic(&name).expect("it was found just now");
     let Topic { id, owner, epoch, moving_to, .. } = *topic;

@@ -1,4 +1,4 @@
-//! Makes a subscription where there is none, and remembers a consumer of it.
+//! Records a consumer on a subscription, creating the subscription if needed.
 
 use super::{Attachment, Outcome, Stamp};
 use crate::{Catalog, Consumer};
@@ -8,7 +8,7 @@ use danube_core::name::{ConsumerName, SubscriptionName, TopicName};
 use danube_core::policy::SubscriptionType;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "subscription created",
     "consumer added",
@@ -19,17 +19,16 @@ pub(super) const OUTCOMES: &[&str] = &[
     "filters: invalid",
 ];
 
-/// Key filters of one consumer.
+/// Maximum number of key filters per consumer.
 pub const KEY_FILTERS_MAX: usize = 256;
 /// Longest key filter, in bytes.
 pub const KEY_FILTER_LEN_MAX: usize = 255;
 
-/// Makes a subscription where there is none, which then inherits its failure policy, and remembers
-/// that the consumer belongs to it.
+/// Records a consumer on a subscription. A missing subscription is created with the topic's failure
+/// policy.
 ///
-/// A subscription of another kind takes the given one; whether that is allowed, because nobody is
-/// connected, the broker knows and checks before it proposes. It may also ask
-/// [`Topic::knows_consumer`] first and save the proposal.
+/// An existing subscription changes to the given type; the broker must first check that no consumer
+/// is connected. [`Topic::knows_consumer`] tells whether the proposal can be skipped.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -51,17 +50,14 @@ pub const KEY_FILTER_LEN_MAX: usize = 255;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AttachConsumer {
-    /// The topic or topic partition.
     pub topic: TopicId,
-    /// The subscription.
     pub subscription: SubscriptionName,
-    /// Who receives a message.
+    /// Subscription type, which decides how messages are distributed among consumers.
     pub kind: SubscriptionType,
-    /// The first offset that a new subscription is to see; an existing one stays where it is.
+    /// Start offset if the subscription is created; ignored otherwise.
     pub start: Offset,
-    /// The consumer.
     pub consumer: ConsumerName,
-    /// Which keys the consumer wants; none means all.
+    /// Filters on the keys that the consumer receives; empty means all keys.
     pub key_filters: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Makes a topic that begins with what another one has.
+//! Creates a branch: a topic that starts with another topic's messages.
 
 use super::{CreateTopic, Outcome, Stamp, create_topic};
 use crate::topic::Branch;
@@ -9,7 +9,7 @@ use danube_core::intent::Delivery;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "branched",
     "branched with its partitions",
@@ -19,8 +19,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "taken: already_exists",
 ];
 
-/// Makes `target`, which is set up as `source` is and has its messages, but none of its subscriptions. Who serves the
-/// topic has the log share them.
+/// Creates `target` with the settings and messages of `source`, but without its subscriptions. The
+/// owning broker shares the messages in its log.
 ///
 /// ```
 /// # use danube_core::{FaultKind, Offset, TopicName, WallMs};
@@ -37,11 +37,11 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BranchTopic {
-    /// The topic that there is.
+    /// The existing topic to branch from.
     pub source: TopicName,
-    /// The one that is made.
+    /// The topic to create.
     pub target: TopicName,
-    /// One past the last offset that they share, for each partition in order.
+    /// Exclusive end offset of the shared messages, for each partition in order.
     pub ends: Vec<Offset>,
 }
 
@@ -65,7 +65,8 @@ impl BranchTopic {
         }
         if sources.len() != ends.len() {
             return Err(Fault::retry(format!(
-                "topic `{source}` has other partitions than a moment ago; branch it again"
+                "the partition count of topic `{source}` changed during the request; branch \
+                 it again"
             )));
         }
         let count = catalog.partition_count(source);
@@ -88,16 +89,16 @@ impl BranchTopic {
                 Some((_, index)) => target.with_partition(index)?,
                 None => target.clone(),
             };
-            // What they share is in its log.
+            // The branch gets the source's owner, whose log holds the shared messages.
             created.push(catalog.insert_topic_of(&name, topic.owner, |id| {
                 let (settings, subject) = (topic.settings.clone(), topic.schema_subject.clone());
                 let mut made = Topic::new(id, stamp.at, topic.delivery, settings, subject);
                 made.schema = topic.schema.clone();
                 made.overrides = topic.overrides.clone();
-                // A branch is for what was; nothing is to run twice because of it.
+                // Schedules are not copied, or they would fire twice.
                 made.overrides.schedules.clear();
                 made.overrides.schedule_creators.clear();
-                // What is shared was for others: nobody is to do their work again unless he asks for it.
+                // New subscriptions skip the shared messages by default, so work is not repeated.
                 made.unheard_from = *end;
                 made.branch_of = Some(Branch { source: from.clone(), id: topic.id, end: *end });
                 made

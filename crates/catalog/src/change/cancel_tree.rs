@@ -7,31 +7,32 @@ use danube_core::task::KEY_LEN_MAX;
 use danube_core::{Retention, TopicName, WallMs};
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["cancelled", "cancelled before", "unknown topic: not_found", "no root: invalid"];
 
-/// Leaves a tombstone on a topic, or on all its partitions. It is kept as long as the topic keeps messages by their age, and
-/// goes when a later one comes after that.
+/// Records a cancellation tombstone for a task tree on a topic or all its partitions. Also removes
+/// tombstones older than the topic's retention time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CancelTree {
-    /// A topic, a topic partition, or a partitioned topic.
+    /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
-    /// The tree's name.
+    /// Root ID of the task tree.
     pub root: String,
-    /// Why, for people.
+    /// Human-readable reason for the cancellation.
     pub reason: String,
-    /// The topic has unfinished messages that are older than its retention time, so no tombstone goes for its age. Level 14.
+    /// Keep old tombstones, because the topic has unfinished messages older than its retention
+    /// time. Requires format level 14.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_expired: bool,
 }
 
 impl CancelTree {
-    /// Checks what can be checked before it is proposed.
+    /// Validates the root ID before the change is proposed.
     ///
     /// # Errors
-    /// `Invalid`, with the bounds.
+    /// `Invalid` if it is empty or too long.
     pub fn check(&self) -> Result<(), Fault> {
         if (1..=KEY_LEN_MAX).contains(&self.root.len()) {
             return Ok(());

@@ -1,18 +1,17 @@
-//! Says what a broker's load is, and whether topics move by it.
+//! Configures how broker load is measured and whether topics are rebalanced.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, LoadManager};
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["set", "unknown strategy: invalid", "no interval: invalid"];
 
-/// Puts these settings in the place of those that the load manager had.
+/// Replaces all load manager settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigureLoadManager {
-    /// All of them.
     pub set: LoadManager,
 }
 

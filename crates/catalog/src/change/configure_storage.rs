@@ -1,4 +1,4 @@
-//! Gives the log a second home, another one, or none.
+//! Sets, replaces or removes the log's remote storage.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, Storage};
@@ -7,7 +7,7 @@ use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set instead of another",
@@ -17,8 +17,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "too long: invalid",
 ];
 
-/// Says where brokers store their logs beside their own disks. Topics that are there stay what they are; new ones with an
-/// intent are shipped.
+/// Configures the remote storage that brokers upload their logs to. Existing topics keep their
+/// persistence level; new topics with an intent are uploaded.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, Storage, StorageMode, change::*};
@@ -38,10 +38,10 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigureStorage {
-    /// Where; nowhere else than on their own disks if it is absent.
+    /// The remote storage to use; `None` for local disks only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
-    /// Also where topics promise that their messages are in the present one.
+    /// Proceed even if topics depend on the current remote storage for durability.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
@@ -69,8 +69,9 @@ impl ConfigureStorage {
             && !self.force
         {
             return Err(Fault::precondition(format!(
-                "{} topics, such as `{first}`, promise that their messages are in the present store; with force \
-                 they are there no more, and the new one begins with what this broker has",
+                "{} topics, such as `{first}`, depend on the current remote storage; forcing \
+                 the change abandons that copy, and the new storage starts with only this \
+                 broker's local data",
                 names.len()
             )));
         }
@@ -81,7 +82,7 @@ impl ConfigureStorage {
             }
         }
         catalog.storage.clone_from(&self.storage);
-        // It has what a store lacks.
+        // A write buffer requires remote storage.
         catalog.write_buffer = catalog.write_buffer.take().filter(|_| self.storage.is_some());
         Ok(Outcome::StorageConfigured)
     }

@@ -1,4 +1,4 @@
-//! Sets what a topic has beside its intent: durability, retention, limits, labels.
+//! Overrides a topic's durability, retention, limits and labels.
 
 use super::create_topic::make_dead_letters;
 use super::{Outcome, Stamp, TopicRef};
@@ -8,7 +8,7 @@ use danube_core::intent::Delivery;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set on partitions",
@@ -22,8 +22,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "no shared store: precondition",
 ];
 
-/// Sets some settings of a topic, or of all its partitions, and leaves others to the intent, the
-/// namespace and the broker again; what is in neither list stays.
+/// Sets or clears setting overrides on a topic or all its partitions. Cleared settings fall back to
+/// the intent, namespace or broker default; others are unchanged.
 ///
 /// ```
 /// # use danube_core::{FaultKind, TopicName, WallMs};
@@ -41,16 +41,16 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigureTopic {
-    /// A topic, a topic partition, or a partitioned topic.
+    /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
-    /// What is set from now on.
+    /// Overrides to set.
     pub set: TopicOverrides,
-    /// Names of what is left to the layers below from now on.
+    /// Names of the overrides to clear.
     pub clear: Vec<String>,
 }
 
 impl ConfigureTopic {
-    /// Whether it sets or clears something for tasks.
+    /// Returns whether this change sets or clears a queue or schedule setting.
     pub(super) fn is_of_tasks(&self) -> bool {
         self.set.has_tasks()
             || self.clear.iter().any(|it| it.starts_with("queue.") || it.starts_with("schedules."))

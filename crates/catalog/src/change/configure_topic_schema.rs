@@ -1,4 +1,4 @@
-//! Says which subject the messages of a topic belong to, and what becomes of those that do not.
+//! Sets a topic's schema subject and validation policy.
 
 use super::delete_schema::unknown_subject;
 use super::{Outcome, Stamp, TopicRef};
@@ -8,7 +8,7 @@ use danube_core::name::TopicName;
 use danube_core::schema::{SubjectName, ValidationPolicy};
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set on partitions",
@@ -17,8 +17,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "unknown subject: not_found",
 ];
 
-/// Sets subject, policy and payload validation of a topic, or of all its partitions. A subject that
-/// was there is replaced.
+/// Replaces the schema subject, validation policy and payload validation of a topic or all its
+/// partitions.
 ///
 /// ```
 /// # use danube_core::{FaultKind, SubjectName, TopicName, ValidationPolicy, WallMs};
@@ -38,15 +38,14 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigureTopicSchema {
-    /// A topic, a topic partition, or a partitioned topic.
+    /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
-    /// The subject.
     pub subject: SubjectName,
-    /// What becomes of a message that does not fit.
+    /// How the broker handles a message that fails schema validation.
     pub validation_policy: ValidationPolicy,
     /// Whether payloads are decoded and checked, not only their schema ids.
     pub enable_payload_validation: bool,
-    /// Who asks, as far as the broker knows.
+    /// Identity of the requester, as determined by the broker.
     pub by: String,
 }
 
@@ -68,7 +67,7 @@ impl ConfigureTopicSchema {
     }
 }
 
-/// Gives each of `topics` the configuration that `to` makes of its present one.
+/// Updates the schema configuration of each topic by applying `to` to the current one.
 pub(super) fn set(
     catalog: &mut Catalog,
     topics: Vec<TopicName>,

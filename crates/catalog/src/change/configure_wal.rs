@@ -1,18 +1,17 @@
-//! Says how brokers keep the log on their own disks.
+//! Configures the brokers' local write-ahead log.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, Wal};
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["set", "out of range: invalid"];
 
-/// Puts these settings in the place of those that there were.
+/// Replaces all write-ahead log settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigureWal {
-    /// All of them.
     pub set: Wal,
 }
 

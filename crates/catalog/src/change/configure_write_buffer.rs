@@ -1,4 +1,4 @@
-//! Gives the log a write buffer, another one, or none.
+//! Sets, replaces or removes the write buffer.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, WriteBuffer};
@@ -7,7 +7,7 @@ use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "taken away",
@@ -16,8 +16,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "no server: invalid",
 ];
 
-/// Says where what was published is until the shared store has it. Where it is taken away, topics that promised it
-/// promise what the store does.
+/// Configures the write buffer, which holds published messages until they reach remote storage.
+/// Removing it downgrades `wal_buffered` topics to `wal_shipped`.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, WriteBuffer, change::*};
@@ -31,7 +31,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigureWriteBuffer {
-    /// Where; there is none if it is absent.
+    /// The write buffer to use; `None` disables it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer: Option<WriteBuffer>,
 }
@@ -42,8 +42,9 @@ impl ConfigureWriteBuffer {
             buffer.check()?;
             if catalog.storage.is_none() {
                 return Err(Fault::precondition(
-                    "a write buffer has what was published only until the shared store has it, and there is none; \
-                     give the log one first: danube ctl cluster storage object-store, or shared-fs",
+                    "a write buffer requires remote storage, and none is configured; \
+                     configure it first: danube ctl cluster storage object-store, or \
+                     shared-fs",
                 ));
             }
         }
@@ -56,7 +57,8 @@ impl ConfigureWriteBuffer {
 }
 
 impl Catalog {
-    /// What a storage mode promises here that promises `plain` without a write buffer.
+    /// Returns the effective persistence for a storage mode: `WalShipped` becomes `WalBuffered` if
+    /// a write buffer is configured.
     pub fn of_storage_mode(&self, plain: Persistence) -> Persistence {
         match plain {
             Persistence::WalShipped if self.write_buffer.is_some() => Persistence::WalBuffered,
@@ -64,7 +66,7 @@ impl Catalog {
         }
     }
 
-    /// Has topics that promise `from` promise `to`.
+    /// Changes every topic with persistence `from` to `to`.
     fn promise_less(&mut self, from: Persistence, to: Persistence) {
         let such = self.topics().filter(|(_, topic)| topic.persistence() == from);
         let names: Vec<TopicName> = such.map(|(name, _)| name.clone()).collect();

@@ -6,7 +6,7 @@ use crate::security::Binding;
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "bound",
     "so already",
@@ -38,7 +38,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateBinding {
-    /// Who gets what, and where it counts.
+    /// The principal, its roles and the scope in which they apply.
     pub binding: Binding,
 }
 

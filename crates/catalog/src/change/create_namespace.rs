@@ -1,4 +1,4 @@
-//! Makes a namespace.
+//! Creates a namespace.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, Namespace};
@@ -6,10 +6,10 @@ use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["created", "exists: already_exists"];
 
-/// Makes a namespace, with the default limits.
+/// Creates a namespace with the default limits.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -24,7 +24,6 @@ pub(super) const OUTCOMES: &[&str] = &["created", "exists: already_exists"];
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateNamespace {
-    /// Its name.
     pub name: NamespaceName,
 }
 

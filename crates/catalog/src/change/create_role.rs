@@ -1,4 +1,4 @@
-//! Names some permissions.
+//! Creates or updates a role.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -7,7 +7,7 @@ use danube_core::fault::Fault;
 use danube_core::name::PrincipalName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "made",
     "changed",
@@ -16,7 +16,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "the last administrator loses his rights: precondition",
 ];
 
-/// Makes a role, or changes what it allows everybody who has it.
+/// Creates a role, or replaces the permissions of an existing one.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, access::Permission, change::*, security::{Permissions, Role}};
@@ -32,9 +32,9 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateRole {
-    /// Its name and its permissions.
     pub role: Role,
-    /// Whom the proposer's configuration allows everything.
+    /// Super admins from the proposing broker's configuration, used to check that an administrator
+    /// remains.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub super_admins: Vec<PrincipalName>,
 }

@@ -1,4 +1,4 @@
-//! Makes a subscription before its first consumer.
+//! Creates a subscription before any consumer attaches.
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::Catalog;
@@ -10,7 +10,7 @@ use danube_core::policy::SubscriptionType;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "created",
     "created on partitions",
@@ -20,9 +20,9 @@ pub(super) const OUTCOMES: &[&str] = &[
     "not reliable: precondition",
 ];
 
-/// Makes a subscription of a topic, or of all its partitions; it inherits its failure policy. One
-/// that exists takes the given type; whether that is allowed, because nobody is connected, the
-/// broker knows and checks before it proposes.
+/// Creates a subscription on a topic or all its partitions, with the topic's failure policy. An
+/// existing one changes to the given type; the broker must first check that no consumer is
+/// connected.
 ///
 /// ```
 /// # use danube_core::{FaultKind, SubscriptionName, SubscriptionType, TopicName, WallMs};
@@ -41,13 +41,12 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateSubscription {
-    /// A topic, a topic partition, or a partitioned topic.
+    /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
-    /// The subscription.
     pub subscription: SubscriptionName,
-    /// Who receives a message.
+    /// Subscription type, which decides how messages are distributed among consumers.
     pub kind: SubscriptionType,
-    /// The first offset it is to see, by topic partition; 0 where none is given.
+    /// Start offset by partition; 0 for partitions not listed.
     pub starts: BTreeMap<TopicName, Offset>,
 }
 
@@ -62,8 +61,8 @@ impl CreateSubscription {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             if topic.delivery == Delivery::NonReliable {
                 return Err(Fault::precondition(format!(
-                    "topic `{name}` is NonReliable: a subscription of it exists only while somebody \
-                     listens, so it cannot be made ahead"
+                    "topic `{name}` is NonReliable: its subscriptions exist only while a \
+                     consumer is connected and cannot be created in advance"
                 )));
             }
             if let Some(known) = topic.subscriptions.get_mut(&self.subscription) {

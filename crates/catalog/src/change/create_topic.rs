@@ -1,4 +1,4 @@
-//! Makes a topic: plain, partitioned, or one partition at the wish of a producer.
+//! Creates a plain topic, a partitioned topic, or a single partition for a producer.
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::{
@@ -10,7 +10,7 @@ use danube_core::name::TopicName;
 use danube_core::pattern::TopicPattern;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "created plain",
     "created with partitions",
@@ -39,18 +39,17 @@ pub(super) const OUTCOMES: &[&str] = &[
     "nothing fails: precondition",
 ];
 
-/// Partitions of one topic.
+/// Maximum number of partitions per topic.
 pub const PARTITIONS_MAX: u32 = 1024;
 /// Longest schema subject, in bytes.
 pub const SCHEMA_SUBJECT_LEN_MAX: usize = 255;
 
-/// Makes a topic. With an intent its settings are resolved here, once, and every partition gets
-/// the same; where they want dead letters, the dead-letter topic is made along.
+/// Creates a topic, and its dead-letter topic if its settings need one. The intent is expanded into
+/// settings once, for all partitions.
 ///
-/// A name that ends in `-part-<n>` is one partition. Only a producer that makes what it misses
-/// (`implicit`) may ask for that: the official clients make their partitions one by one. A
-/// dead-letter topic that is made implicitly gets the settings that its source would have given it, and
-/// everything else that is made so what the most specific template says.
+/// A name ending in `-part-<n>` creates one partition. This requires `implicit`, and exists because
+/// upstream clients create partitions one by one. An implicit topic takes its settings from its
+/// sibling partitions, its dead-letter source or the most specific template.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -74,28 +73,26 @@ pub const SCHEMA_SUBJECT_LEN_MAX: usize = 255;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateTopic {
-    /// Its name.
     pub name: TopicName,
     /// `None` for a plain topic, else 1 to [`PARTITIONS_MAX`].
     pub partitions: Option<u32>,
-    /// What it is for.
+    /// The use case from which the topic's settings are derived.
     pub intent: Option<Intent>,
-    /// How messages travel; ignored where an intent is given.
+    /// Delivery mode; ignored if an intent is given.
     pub delivery: Delivery,
     /// The schema subject that its messages belong to.
     pub schema_subject: Option<String>,
-    /// Where its dead letters go, instead of where the intent sends them; made along when it does
-    /// not exist.
+    /// Overrides the intent's dead-letter topic. Created if it does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<TopicName>,
-    /// Whether a producer asks, that found no such topic.
+    /// Whether the topic is being auto-created on first use.
     pub implicit: bool,
 }
 
 impl CreateTopic {
-    /// The same with what the topic is for where nothing says it: not whoever makes it, nor, if its first use
-    /// does, a template, its other partitions or the topic whose dead letters it gets. Nobody gets less
-    /// than was asked for.
+    /// Applies the `default` intent unless the request has one, or an auto-created topic inherits
+    /// its settings from a template, sibling partition or dead-letter source. Never weakens
+    /// reliable delivery.
     #[must_use]
     pub fn or_intent(self, catalog: &Catalog, default: Option<Intent>) -> CreateTopic {
         let keeps_enough = |intent: &Intent| {
@@ -108,7 +105,7 @@ impl CreateTopic {
         }
     }
 
-    /// Whether it is a topic that the product makes for itself. Level 8.
+    /// Returns whether this creates a broker's audit log topic, which requires format level 8.
     pub(super) fn is_audit_log(&self) -> bool {
         is_audit_topic(&self.name) && self.intent == Some(Intent::AuditLog)
     }
@@ -147,7 +144,7 @@ impl CreateTopic {
         Ok(Outcome::TopicCreated { created, dead_letter })
     }
 
-    /// Checks that there can be such a topic.
+    /// Checks the namespace, schema subject and partitioning, and that the name is free.
     pub(super) fn check(&self, catalog: &Catalog) -> Result<(), Fault> {
         self.check_namespace(catalog)?;
         self.check_subject()?;
@@ -185,7 +182,7 @@ impl CreateTopic {
         }
     }
 
-    /// Checks the count of partitions, and a name that is one partition's.
+    /// Validates the partition count and any `-part-<n>` suffix in the name.
     fn check_partition(&self, catalog: &Catalog) -> Result<(), Fault> {
         let name = &self.name;
         if let Some(count) = self.partitions
@@ -246,8 +243,8 @@ impl CreateTopic {
         })
     }
 
-    /// What the topic is made with. Where its first use makes it, a partition is what the others are,
-    /// a dead-letter topic what its source wants, and else the most specific template decides.
+    /// Resolves the new topic's settings. An auto-created topic inherits from a sibling partition,
+    /// else its dead-letter source, else the most specific template.
     pub(super) fn origin(&self, catalog: &Catalog) -> Origin {
         let asked = Origin {
             delivery: self.delivery,
@@ -275,26 +272,26 @@ impl CreateTopic {
     }
 }
 
-/// What a topic is made with.
+/// The resolved settings of a topic that is being created.
 #[derive(Clone)]
 pub(super) struct Origin {
     delivery: Delivery,
     pub(super) settings: Option<StreamSettings>,
-    /// Subject and validation, and who says so.
+    /// The schema configuration, and the author to record in its history.
     schema: Option<(SchemaConfig, String)>,
     pub(super) overrides: TopicOverrides,
     template: Option<TopicPattern>,
 }
 
 impl Origin {
-    /// A partition that joins others gets what they have; what was set by hand only where a template
-    /// made them, since logs of older levels have to be applied as ever.
+    /// Inherits settings from a sibling partition. Delivery and overrides are copied only if a
+    /// template created it, so that older Raft logs replay to the same state.
     fn of_sibling(first: &Topic, asked: Origin) -> Origin {
         let (delivery, overrides) = match &first.template {
             Some(_) => (first.delivery, first.overrides.clone()),
             None => (asked.delivery, asked.overrides),
         };
-        // No topic has a history of that before level 3.
+        // Schema history is always empty below format level 3.
         let has_schema = !first.schema.history.is_empty();
         Origin {
             delivery,
@@ -307,7 +304,7 @@ impl Origin {
 
     fn of_template(name: &TopicName, pattern: &TopicPattern, template: &Template) -> Origin {
         let mut overrides = template.overrides.clone();
-        // The topic for the dead letters of all the others has none itself.
+        // A topic cannot be its own dead-letter topic.
         overrides.dead_letter_topic = overrides.dead_letter_topic.filter(|to| *to != name.base());
         Origin {
             delivery: template.delivery,
@@ -319,7 +316,8 @@ impl Origin {
     }
 }
 
-/// Makes `target` for the dead letters of `source`, which exists, unless it is there.
+/// Creates `target` as the dead-letter topic of the existing topic `source`, unless it already
+/// exists.
 pub(super) fn make_dead_letters(
     catalog: &mut Catalog,
     source: &TopicName,
@@ -359,7 +357,7 @@ pub(super) fn make_dead_letters(
         return Err(refused(&format!("namespace `{namespace}` does not exist")));
     }
     let settings = dead_letter_settings(target, mode);
-    // Its own dead letters come from the same template; those of several topics are nobody's.
+    // A dedicated dead-letter topic inherits its source's template; a shared one does not.
     let is_own = target.source_of_dead_letters().is_some_and(|of| of == source.base());
     let template = first.and_then(|topic| topic.template.clone()).filter(|_| is_own);
     let make = |id| Topic {
@@ -369,7 +367,8 @@ pub(super) fn make_dead_letters(
     catalog.insert_topic(target, stamp.node, make).map(Some)
 }
 
-/// What a dead-letter topic is made with: it keeps what its source kept, and blocks.
+/// Returns the settings for a dead-letter topic: its source's sync mode, and blocking on poison
+/// messages.
 fn dead_letter_settings(name: &TopicName, wal_sync_mode: WalSyncMode) -> StreamSettings {
     StreamSettings {
         wal_sync_mode,
@@ -379,20 +378,22 @@ fn dead_letter_settings(name: &TopicName, wal_sync_mode: WalSyncMode) -> StreamS
     }
 }
 
-/// Whether the first use of `name` makes it as something else says.
+/// Returns whether auto-creating `name` would inherit settings from a sibling partition,
+/// dead-letter source or template.
 fn has_model(catalog: &Catalog, name: &TopicName) -> bool {
     first_sibling(catalog, name).is_some()
         || of_source(catalog, name).is_some()
         || catalog.template_for(name).is_some()
 }
 
-/// The first partition that is there, when `name` joins partitions.
+/// Returns the first existing partition of the same topic, if `name` is a partition.
 fn first_sibling<'a>(catalog: &'a Catalog, name: &TopicName) -> Option<&'a Topic> {
     let (base, _) = name.partition()?;
     catalog.topic(catalog.partitions(&base).first()?)
 }
 
-/// Settings and template for `name` when it is the dead-letter topic of a topic that wants one.
+/// Returns the settings and template for `name` if it is the dead-letter topic of an existing
+/// topic.
 fn of_source(
     catalog: &Catalog,
     name: &TopicName,

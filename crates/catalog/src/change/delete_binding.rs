@@ -7,7 +7,7 @@ use danube_core::fault::Fault;
 use danube_core::name::PrincipalName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["deleted", "unknown: not_found", "that of the last administrator: precondition"];
 
@@ -26,9 +26,10 @@ pub(super) const OUTCOMES: &[&str] =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteBinding {
-    /// Where it counts, and its name there.
+    /// Scope and ID of the binding to delete.
     pub binding: BindingKey,
-    /// Whom the proposer's configuration allows everything.
+    /// Super admins from the proposing broker's configuration, used to check that an administrator
+    /// remains.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub super_admins: Vec<PrincipalName>,
 }

@@ -6,11 +6,11 @@ use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["deleted", "built in: precondition", "unknown: not_found", "has topics: precondition"];
 
-/// Topics that the refusal names.
+/// Maximum number of topics listed in the error for a non-empty namespace.
 const TOPICS_NAMED_MAX: usize = 5;
 
 /// Removes a namespace that has no topics.
@@ -27,7 +27,6 @@ const TOPICS_NAMED_MAX: usize = 5;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteNamespace {
-    /// Its name.
     pub name: NamespaceName,
 }
 

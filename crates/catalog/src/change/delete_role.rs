@@ -1,4 +1,4 @@
-//! Removes a role that nobody has.
+//! Deletes a role that no binding uses.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -6,7 +6,7 @@ use danube_core::fault::Fault;
 use danube_core::name::RoleName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "deleted",
     "unknown: not_found",
@@ -28,7 +28,6 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteRole {
-    /// Its name.
     pub role: RoleName,
 }
 

@@ -7,7 +7,7 @@ use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "version deleted",
     "subject deleted",
@@ -17,11 +17,11 @@ pub(super) const OUTCOMES: &[&str] = &[
     "in use: precondition",
 ];
 
-/// Topics and subjects that a refusal names.
+/// Maximum number of topics or subjects listed in an error.
 const NAMED_MAX: usize = 5;
 
-/// Removes a version, or all of them. Its number is not given again, and messages that carry it
-/// count as unknown from then on. The history of the subject stays, also when nothing else does.
+/// Deletes one or all versions of a schema subject. Version numbers are never reused, and messages
+/// that carry a deleted one count as having an unknown schema. The subject's history is kept.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -36,11 +36,10 @@ const NAMED_MAX: usize = 5;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteSchema {
-    /// The subject.
     pub subject: SubjectName,
-    /// Which version; all when not given.
+    /// The version to delete; `None` deletes all.
     pub version: Option<u32>,
-    /// Who asks, as far as the broker knows.
+    /// Identity of the requester, as determined by the broker.
     pub by: String,
 }
 
@@ -117,7 +116,7 @@ impl DeleteSchema {
     }
 }
 
-/// The refusal of a subject that has no version.
+/// Returns the not-found error for a schema subject without versions.
 pub(super) fn unknown_subject(name: &SubjectName) -> Fault {
     Fault::not_found(format!("schema subject `{name}` not found; register a version of it first"))
 }

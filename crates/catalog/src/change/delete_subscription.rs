@@ -8,7 +8,7 @@ use danube_core::name::{SubscriptionName, TopicName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "deleted",
     "deleted on partitions",
@@ -35,12 +35,11 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteSubscription {
-    /// A topic, a topic partition, or a partitioned topic.
+    /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
-    /// The subscription.
     pub subscription: SubscriptionName,
-    /// Where topics end now, by topic partition: if it was the last subscription, what comes later waits for
-    /// the next one. Level 7.
+    /// Current end offset by partition. If the last subscription is deleted, messages from there on
+    /// are kept for the next one. Requires format level 7.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ends: BTreeMap<TopicName, Offset>,
 }

@@ -6,10 +6,10 @@ use danube_core::fault::Fault;
 use danube_core::pattern::TopicPattern;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["deleted", "unknown: not_found"];
 
-/// Removes a template. The topics that it made stay, and no longer expire.
+/// Deletes a template. Topics created from it remain and no longer expire.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -23,7 +23,7 @@ pub(super) const OUTCOMES: &[&str] = &["deleted", "unknown: not_found"];
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteTemplate {
-    /// Its pattern, as it is written there.
+    /// The template's exact pattern.
     pub pattern: TopicPattern,
 }
 

@@ -6,7 +6,7 @@ use danube_core::fault::Fault;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "deleted plain",
     "deleted with partitions",
@@ -15,10 +15,9 @@ pub(super) const OUTCOMES: &[&str] = &[
     "unknown: not_found",
 ];
 
-/// Removes a topic with all its partitions, subscriptions and policies. Its dead-letter topic
-/// stays: somebody may still want what is in it.
+/// Deletes a topic with its partitions, subscriptions and policies. Its dead-letter topic is kept.
 ///
-/// One partition goes alone only where its producer made it alone.
+/// A single partition can be deleted only if a producer created it individually.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -32,7 +31,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteTopic {
-    /// The name of a plain topic, of a partitioned one, or of a partition made alone.
+    /// Name of a plain topic, a partitioned topic, or an individually created partition.
     pub name: TopicName,
 }
 

@@ -1,4 +1,4 @@
-//! Removes topics that nobody uses.
+//! Deletes idle topics.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, Topic};
@@ -7,7 +7,7 @@ use danube_core::ids::{Epoch, SubscriptionId, TopicId};
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "expired",
     "kept, subscribed to meanwhile",
@@ -17,11 +17,11 @@ pub(super) const OUTCOMES: &[&str] = &[
     "too many: invalid",
 ];
 
-/// Topics of one command.
+/// Maximum number of topics expired by one command.
 pub const EXPIRE_TOPICS_MAX: usize = 256;
 
-/// Removes those of the topics that are still what they were when somebody found them unused, and that
-/// still [may go](Catalog::expires_after_idle_ms). Others stay, which is no refusal.
+/// Deletes the listed topics that are unchanged since they were found idle and can still
+/// [expire](Catalog::expires_after_idle_ms). Others are skipped without error.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -34,34 +34,33 @@ pub const EXPIRE_TOPICS_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExpireTopics {
-    /// At most [`EXPIRE_TOPICS_MAX`]; dead letters after the topic that they are of.
+    /// At most [`EXPIRE_TOPICS_MAX`] topics. A dead-letter topic must follow its source.
     pub topics: Vec<UnusedTopic>,
 }
 
-/// A topic as it was found unused.
+/// Snapshot of an idle topic, used to detect changes before it is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UnusedTopic {
-    /// Its base name.
+    /// Topic name without a partition suffix.
     pub name: TopicName,
-    /// Itself, or its partitions in order.
+    /// One entry per partition in order, or a single entry for a plain topic.
     pub partitions: Vec<UnusedPartition>,
 }
 
-/// A topic partition as it was found unused.
+/// Snapshot of an idle partition, used to detect changes before it is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UnusedPartition {
-    /// Its number.
     pub topic: TopicId,
-    /// Its owner's epoch.
+    /// Ownership epoch when the partition was found idle.
     pub epoch: Epoch,
-    /// The number that its next subscription was to get.
+    /// Next subscription ID, which changes if a subscription is created.
     pub next_subscription: SubscriptionId,
 }
 
 impl UnusedTopic {
-    /// The topic `name` as `catalog` has it.
+    /// Takes a snapshot of topic `name` from `catalog`.
     pub fn of(catalog: &Catalog, name: &TopicName) -> UnusedTopic {
         let of = |topic: &Topic| UnusedPartition {
             topic: topic.id,

@@ -5,11 +5,11 @@ use crate::Catalog;
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["raised", "a broker is older: precondition"];
 
-/// Raises the cluster's format level to the one that all its brokers know. What needs it can be used from now on, and no broker
-/// can go back to a version that does not know it.
+/// Raises the cluster's format level to the one that all brokers support. This enables newer
+/// features and rules out a downgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FinalizeUpgrade {}

@@ -1,4 +1,4 @@
-//! Has topics go on without the disk of a broker that is away.
+//! Forces failover of topics from an unreachable broker.
 
 use super::set_broker_state::unknown;
 use super::{Outcome, Stamp};
@@ -8,18 +8,19 @@ use danube_core::ids::NodeId;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["begun", "it is there: precondition", "no heir: precondition", "unknown broker: not_found"];
 
-/// Begins a failover of topics that would wait for their owner's disk, because a person accepts what is lost by that. They go on
-/// with what a shared store has of them, or empty.
+/// Starts failover of topics that would otherwise wait for their owner's disk, after an operator
+/// accepts the data loss. They resume from remote storage, or empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForceMove {
-    /// The broker that is away.
+    /// The unreachable broker.
     pub broker: NodeId,
-    /// A topic, with its partitions and dead letters; where it is absent, all but the broker's audit log.
+    /// The topic to move, with its partitions and dead-letter topic. `None` moves all but the
+    /// broker's audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<TopicName>,
 }
@@ -29,8 +30,8 @@ impl ForceMove {
         let broker = self.broker;
         if catalog.broker(broker).ok_or_else(|| unknown(broker))?.away_since.is_none() {
             return Err(Fault::precondition(format!(
-                "broker {broker} is there, so nothing has to be lost; move its topics with all they have: danube ctl \
-                 brokers unload --broker-id {broker}"
+                "broker {broker} is reachable, so nothing has to be lost; move its topics \
+                 with their data: danube ctl brokers unload --broker-id {broker}"
             )));
         }
         if catalog.least_loaded(Some(broker)).is_none() {

@@ -1,4 +1,4 @@
-//! Says that a broker has nothing left of topics that failed over from it.
+//! Clears a broker's unreplicated suffixes after failover.
 
 use super::set_broker_state::unknown;
 use super::{Outcome, Stamp};
@@ -7,14 +7,14 @@ use danube_core::fault::Fault;
 use danube_core::ids::TopicId;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["forgotten", "unknown broker: not_found"];
 
-/// Says that the proposer has published again what only its disk had of these topics. From now on they may come back to it.
+/// Records that the proposing broker has republished the unreplicated suffixes of these topics, so
+/// they may be assigned to it again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForgetTails {
-    /// The topics or topic partitions.
     pub topics: Vec<TopicId>,
 }
 

@@ -1,4 +1,4 @@
-//! Says that a broker is away, and has others serve what they can.
+//! Marks a broker unreachable and starts failover of its topics.
 
 use super::set_broker_state::unknown;
 use super::{Outcome, Stamp};
@@ -9,15 +9,15 @@ use danube_core::ids::NodeId;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["away", "unknown broker: not_found"];
 
-/// Topics that go in one change, so that none takes long.
+/// Maximum number of topics reassigned by one change, to bound its duration.
 pub const LOSE_TOPICS_MAX: usize = 1_024;
 
-/// Says that nothing is heard of a broker. Topics that keep nothing go to others at once, up to [`LOSE_TOPICS_MAX`] of
-/// them; proposed again, it has the next ones go. Those in shared storage get an heir, or another one if theirs is
-/// away too. The others wait for its disk.
+/// Marks a broker unreachable. Up to [`LOSE_TOPICS_MAX`] topics without stored messages are
+/// reassigned at once; propose again for more. Topics in remote storage get a reachable successor.
+/// The rest wait for the broker to return.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -29,7 +29,6 @@ pub const LOSE_TOPICS_MAX: usize = 1_024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoseBroker {
-    /// The broker.
     pub broker: NodeId,
 }
 
@@ -48,7 +47,7 @@ impl LoseBroker {
         }
         let plan = catalog.plan_failover(self.broker, false, fails_over);
         moved += catalog.fail_over(self.broker, &plan);
-        // What was on its way there stays where it is.
+        // Cancel pending moves to the unreachable broker.
         let coming = catalog.topics().filter(|(_, it)| it.moving_to == Some(self.broker));
         let coming: Vec<_> = coming.map(|(name, _)| name.clone()).collect();
         for name in coming {

@@ -1,13 +1,10 @@
-//! The changes that move the catalog: a closed list, one file each.
+//! The commands of the catalog state machine, one file each, stored in the Raft log as JSON.
 //!
-//! A change is data that travels through the consensus log as JSON; its file says what it does and
-//! every way it can end. To add one: a file here, a line in [`Change`] and in its three matches, a
-//! golden line in `docs/formats/golden/catalog-changes.jsonl`, and, because older brokers cannot
-//! take it, a new [`LEVEL`].
+//! A new change needs a file, a [`Change`] variant, a line in
+//! `docs/formats/golden/catalog-changes.jsonl` and a new [`LEVEL`].
 //!
-//! Law: what one broker has applied every broker applies, with the same outcome. So a change reads
-//! nothing but itself, its stamp and the catalog, and one that this version cannot read is never
-//! skipped: it is an error that says which level it needs.
+//! Invariant: applying is deterministic. A change reads only itself, its stamp and the catalog, and
+//! an unreadable one is an error, never skipped.
 
 mod accept_log;
 mod add_partitions;
@@ -129,13 +126,14 @@ use serde_json::Value;
 /// The format level that records who set a limit and who created a schedule.
 pub const ATTRIBUTION_LEVEL: u32 = 16;
 
-/// What the proposer stamped on a command, so that nobody reads a clock while applying it.
+/// Time and origin of a command, set by the proposer so that applying it is deterministic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stamp {
-    /// When it was proposed.
+    /// Wall-clock time of the proposal.
     pub at: WallMs,
-    /// By which broker. Topics that the change makes are its own. Level 5, but for a broker alone.
+    /// The proposing broker, which by default owns topics that the change creates. Requires format
+    /// level 5 unless standalone.
     #[serde(default = "NodeId::alone", skip_serializing_if = "NodeId::is_alone")]
     pub node: NodeId,
     /// The scope of the requester's rights. Level 16, unless it is the cluster.
@@ -144,47 +142,46 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Of a broker that is alone, at `at`.
+    /// Returns a stamp for a standalone broker at time `at`.
     pub fn at(at: WallMs) -> Stamp {
         Stamp { at, node: NodeId::ALONE, authority: Authority::Cluster }
     }
 }
 
-/// A change as it travels: with the level it needs and its stamp.
+/// A catalog change as stored in the Raft log, with its format level and stamp.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Command {
     /// The format level that a broker must know to apply this.
     pub level: u32,
-    /// What the proposer stamped.
+    /// Time and origin of the proposal.
     pub stamp: Stamp,
-    /// Who asks, as far as the broker knows, where the trail is to have it. Level 4.
+    /// Requester to record in the audit trail, if any. Requires format level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// What is to change.
     pub change: Change,
 }
 
 impl Command {
-    /// `change`, proposed at `at`.
+    /// Creates a command for `change`, proposed at time `at`.
     pub fn new(change: Change, at: WallMs) -> Command {
         Command { level: change.level(), stamp: Stamp::at(at), by: None, change }
     }
 
-    /// The same, proposed by the broker `node`.
+    /// Sets the proposing broker.
     #[must_use]
     pub fn from_node(self, node: NodeId) -> Command {
         let level = if node.is_alone() { self.level } else { self.level.max(5) };
         Command { level, stamp: Stamp { node, ..self.stamp }, ..self }
     }
 
-    /// The same, asked for by `by`, which the trail is to have.
+    /// Sets the requester to record in the audit trail.
     #[must_use]
     pub fn by(self, by: impl Into<String>) -> Command {
         Command { level: self.level.max(4), by: Some(by.into()), ..self }
     }
 
-    /// The same, requested with `authority`.
+    /// Sets the scope of the requester's rights.
     #[must_use]
     pub fn with_authority(self, authority: Authority) -> Command {
         let level =
@@ -192,17 +189,17 @@ impl Command {
         Command { level, stamp: Stamp { authority, ..self.stamp }, ..self }
     }
 
-    /// The stored form.
+    /// Encodes the command as JSON for the Raft log.
     pub fn encode(&self) -> Value {
         serde_json::to_value(self).expect("plain data with text keys is a JSON value")
     }
 
-    /// Reads back what [`Command::encode`] made.
+    /// Decodes the output of [`Command::encode`].
     ///
     /// # Errors
-    /// [`Unsupported`](crate::FaultKind::Unsupported) when a later version wrote it, saying which
-    /// level it needs; [`Internal`](crate::FaultKind::Internal) when it is damaged. Either way the
-    /// reader has to stop: what follows builds on it.
+    /// [`Unsupported`](crate::FaultKind::Unsupported) if a newer version wrote it;
+    /// [`Internal`](crate::FaultKind::Internal) if it is corrupt. The caller must stop, because
+    /// later commands depend on it.
     pub fn decode(stored: &Value) -> Result<Command, Fault> {
         let level = stored.get("level").and_then(Value::as_u64).ok_or_else(|| {
             Fault::internal(format!("catalog command is damaged: no level in `{stored}`"))
@@ -220,107 +217,59 @@ impl Command {
     }
 }
 
-/// Everything that can change in the catalog.
+/// A mutation of the catalog. Each variant's type documents its effect; [`Change::level`] gives the
+/// format level that it requires.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
-    /// Makes a namespace.
     CreateNamespace(CreateNamespace),
-    /// Removes an empty namespace.
     DeleteNamespace(DeleteNamespace),
-    /// Makes a topic, all partitions of it at once.
     CreateTopic(CreateTopic),
-    /// Removes a topic with all its partitions.
     DeleteTopic(DeleteTopic),
-    /// Makes a subscription where there is none, and remembers a consumer of it.
     AttachConsumer(AttachConsumer),
-    /// Removes a subscription.
     DeleteSubscription(DeleteSubscription),
-    /// Says what a subscription does with failures.
     SetFailurePolicy(SetFailurePolicy),
-    /// Says how many deliveries of a subscription may be unsettled. Level 2.
     SetDispatchConfig(SetDispatchConfig),
-    /// Numbers the start of a process.
     StartIncarnation(StartIncarnation),
-    /// Adds a version to a schema subject. Level 3.
     RegisterSchema(RegisterSchema),
-    /// Removes a version of a schema subject, or all. Level 3.
     DeleteSchema(DeleteSchema),
-    /// Says what a schema subject promises about its versions. Level 3.
     SetCompatibility(SetCompatibility),
-    /// Says which subject a topic has and how it validates. Level 3.
     ConfigureTopicSchema(ConfigureTopicSchema),
-    /// Says how a topic validates. Level 3.
     SetValidationPolicy(SetValidationPolicy),
-    /// Gives a topic the subject of its first producer. Level 3.
     AdoptSchemaSubject(AdoptSchemaSubject),
-    /// Sets limits of a namespace's topics. Level 4.
     SetNamespacePolicies(SetNamespacePolicies),
-    /// Sets what a topic has beside its intent. Level 4.
     ConfigureTopic(ConfigureTopic),
-    /// Gives a topic another intent. Level 4.
     SetIntent(SetIntent),
-    /// Adds partitions to a partitioned topic. Level 4.
     AddPartitions(AddPartitions),
-    /// Makes a subscription before its first consumer. Level 4.
     CreateSubscription(CreateSubscription),
-    /// Takes steps of a plan, each if its object is as it was planned for. Level 4.
     ApplySteps(ApplySteps),
-    /// Notes which process start had the log open last. Level 5.
     OpenLog(OpenLog),
-    /// Goes on with a log that is not the catalog's. Level 5.
     AcceptLog(AcceptLog),
-    /// Gives a topic to a broker. Level 5.
     AssignTopic(AssignTopic),
-    /// Lets go of a topic that is to move. Level 5.
     ReleaseTopic(ReleaseTopic),
-    /// Says what topics are that are made by their first use. Level 6.
     SetTemplate(SetTemplate),
-    /// Removes a template. Level 6.
     DeleteTemplate(DeleteTemplate),
-    /// Removes topics that nobody uses. Level 6.
     ExpireTopics(ExpireTopics),
-    /// Names some permissions. Level 8.
     CreateRole(CreateRole),
-    /// Removes a role. Level 8.
     DeleteRole(DeleteRole),
-    /// Gives roles to a principal. Level 8.
     CreateBinding(CreateBinding),
-    /// Takes them away. Level 8.
     DeleteBinding(DeleteBinding),
-    /// Ends the tokens of a subject. Level 8.
     RevokeSubject(RevokeSubject),
-    /// Says where the log is stored beside the brokers' own disks. Level 9.
     ConfigureStorage(ConfigureStorage),
-    /// Makes a topic that begins with what another one has. Level 10.
     BranchTopic(BranchTopic),
-    /// Says where what was published is until the store has it. Level 10.
     ConfigureWriteBuffer(ConfigureWriteBuffer),
-    /// Says where a broker of the cluster is. Level 11.
     RegisterBroker(RegisterBroker),
-    /// Says whether a broker takes topics. Level 11.
     SetBrokerState(SetBrokerState),
-    /// Says that a broker is away. Level 11.
     LoseBroker(LoseBroker),
-    /// Forgets a broker. Level 11.
     RemoveBroker(RemoveBroker),
-    /// Completes the failover of topics. Level 11.
     TakeOver(TakeOver),
-    /// Says that a broker has nothing left of topics that failed over. Level 11.
     ForgetTails(ForgetTails),
-    /// Has topics go on without the disk of a broker. Level 11.
     ForceMove(ForceMove),
-    /// Raises the format level of a cluster. Level 11.
     FinalizeUpgrade(FinalizeUpgrade),
-    /// Says what a broker's load is, and whether topics move by it. Level 12.
     ConfigureLoadManager(ConfigureLoadManager),
-    /// Says whether a broker has much more to do than others. Level 12.
     SetBrokerBusy(SetBrokerBusy),
-    /// Cancels a tree of tasks on a topic. Level 13.
     CancelTree(CancelTree),
-    /// Says that the log may have the steps of tasks. Level 13.
     UseTasks(UseTasks),
-    /// Says how brokers keep the log on their own disks. Level 14.
     ConfigureWal(ConfigureWal),
 }
 
@@ -345,8 +294,8 @@ impl Change {
         }
     }
 
-    /// Whether it brings a name that has dots, or more than two parts; brokers below level 6 cannot read
-    /// it. Changes that only speak of such a topic come after the one that brought it.
+    /// Returns whether this change introduces a name with dots or more than two segments, which
+    /// requires format level 6. Changes that only refer to such a name come later in the log.
     fn brings_longer_name(&self) -> bool {
         let is_longer =
             |name: &TopicName| name.topic().contains('/') || name.as_str().contains('.');
@@ -428,7 +377,7 @@ impl Change {
         }
     }
 
-    /// Every way this change can end, as its file lists them.
+    /// Returns the labels of this change's possible outcomes, for test coverage.
     pub fn outcomes(&self) -> &'static [&'static str] {
         match self {
             Change::CreateNamespace(_) => create_namespace::OUTCOMES,
@@ -483,14 +432,14 @@ impl Change {
         }
     }
 
-    /// The name of the change, as stored.
+    /// Returns the change's JSON tag, such as `create_topic`.
     pub fn tag(&self) -> String {
         let stored = serde_json::to_value(self).expect("plain data with text keys is a JSON value");
         let tags = stored.as_object().expect("a change is an object with one key");
         tags.keys().next().cloned().unwrap_or_default()
     }
 
-    /// What it is about, where that is one thing that a person can change.
+    /// Returns the user-managed object that this change targets, if there is exactly one.
     pub fn object(&self) -> Option<ObjectKey> {
         let topic = |name: &TopicName| Some(ObjectKey::Topic(name.base()));
         let subscription = |topic: &TopicName, name: &SubscriptionName| {
@@ -551,8 +500,8 @@ impl Change {
         }
     }
 
-    /// Makes the change in `catalog`, which may be left half changed when it is refused; the
-    /// caller then throws it away.
+    /// Applies the change. On error `catalog` may be partly modified, and the caller must discard
+    /// it.
     pub(crate) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let first_new_topic = catalog.next_topic();
         let outcome = self.dispatch(catalog, stamp)?;
@@ -615,7 +564,7 @@ impl Change {
     }
 }
 
-/// The format level that a broker must know to read this level of persistence.
+/// Returns the format level required to read this persistence setting.
 fn level_of(persistence: Option<Persistence>) -> u32 {
     if persistence == Some(Persistence::WalBuffered) { 10 } else { 9 }
 }
@@ -683,12 +632,11 @@ change_from!(
 );
 
 impl Catalog {
-    /// Takes one command.
+    /// Applies one command atomically.
     ///
     /// # Errors
-    /// The refusal of the change, as its own documentation lists them, or
-    /// [`Unsupported`](crate::FaultKind::Unsupported) for a command of a level above [`LEVEL`]. The catalog is then
-    /// what it was before.
+    /// The change's own errors, or [`Unsupported`](crate::FaultKind::Unsupported) for a format
+    /// level above [`LEVEL`]. The catalog is then unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<Outcome, Fault> {
         if command.level > LEVEL {
             return Err(too_new("command", command.level));
@@ -704,11 +652,11 @@ impl Catalog {
         Ok(outcome)
     }
 
-    /// Whether `command` may be proposed. A broker stops at a command that it cannot read, so a cluster stays at its level
-    /// until somebody [raises it](FinalizeUpgrade); until then each broker can go back to the version before.
+    /// Checks that the cluster's format level allows `command`. The level is only raised by
+    /// [`FinalizeUpgrade`], so brokers can be downgraded until then.
     ///
     /// # Errors
-    /// `Precondition`, with what to do.
+    /// `Precondition` if the level is too low.
     pub fn check_level(&self, command: &Command) -> Result<(), Fault> {
         if self.accepts_level(command.level) {
             return Ok(());
@@ -723,42 +671,36 @@ impl Catalog {
     }
 }
 
-/// What a change that was taken has done.
+/// The result of a successfully applied catalog change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// The namespace is there.
     NamespaceCreated,
-    /// The namespace is gone.
     NamespaceDeleted,
-    /// The topic is there.
     TopicCreated {
-        /// The topic, or its partitions in order.
+        /// The affected topic, or its partitions in order.
         created: Vec<TopicRef>,
-        /// The dead-letter topic, when it had to be made as well.
+        /// The dead-letter topic, if it was created too.
         dead_letter: Option<TopicRef>,
     },
-    /// The topic is gone.
     TopicDeleted {
-        /// The topic, or its partitions in order.
+        /// The affected topic, or its partitions in order.
         deleted: Vec<TopicRef>,
     },
     /// The consumer is known to the subscription.
     ConsumerAttached {
         /// The subscription's number.
         subscription: SubscriptionId,
-        /// What had to change for that.
+        /// Whether the subscription was created, updated or left unchanged.
         attachment: Attachment,
     },
-    /// The subscription is gone.
     SubscriptionDeleted {
-        /// The topic, or those of its partitions that had the subscription, each with the number
-        /// that the subscription had there.
+        /// Each partition that had the subscription, with the subscription's ID there.
         deleted: Vec<(TopicRef, SubscriptionId)>,
     },
     /// The failure policy is set on the topic, or on all its partitions.
     FailurePolicySet {
-        /// The topic, or its partitions in order.
+        /// The affected topic, or its partitions in order.
         topics: Vec<TopicRef>,
     },
     /// The dispatch config is set on the topic, or on those of its partitions that have the
@@ -769,88 +711,69 @@ pub enum Outcome {
     },
     /// The namespace has these limits.
     NamespacePoliciesSet,
-    /// The template is there.
     TemplateSet,
-    /// The template is gone.
     TemplateDeleted,
-    /// Who may do what is as asked.
+    /// A role, binding or token revocation was updated.
     Secured,
-    /// The log is stored where it was asked to be.
+    /// Remote storage, write buffer or WAL settings were updated.
     StorageConfigured,
     /// The topic, or its partitions, are set up as asked.
     TopicConfigured {
-        /// The topic, or its partitions in order.
+        /// The affected topic, or its partitions in order.
         topics: Vec<TopicRef>,
-        /// Those that had to be made, partitions and dead letters.
+        /// Partitions and dead-letter topics that the change created.
         created: Vec<TopicRef>,
     },
-    /// The subscription is there.
     SubscriptionCreated {
-        /// The topic, or those of its partitions that did not have it.
+        /// The partitions on which the subscription was created.
         topics: Vec<TopicRef>,
     },
-    /// The steps were looked at, in order.
     StepsApplied {
-        /// What became of each.
         results: Vec<StepResult>,
     },
-    /// The start of a process has the log.
     LogOpened,
-    /// The log is the catalog's from now on.
     LogAccepted {
-        /// New messages of the topics that there are have this offset or a higher one.
+        /// Lowest offset that new messages on existing topics can get.
         first_offset: Offset,
     },
-    /// A broker owns the topic, or will.
+    /// The topic has a new owner or a pending move.
     TopicAssigned {
-        /// The topic.
         topic: TopicRef,
-        /// Who owns it now.
         owner: NodeId,
-        /// Since which epoch.
         epoch: Epoch,
-        /// Who owns it once it is released.
+        /// The broker that will own the topic once it is released.
         moving_to: Option<NodeId>,
     },
-    /// The cluster's brokers are as asked.
+    /// Broker or cluster state was updated.
     BrokerChanged {
-        /// Topics that others serve for it.
+        /// Number of topics whose assignment changed.
         moved: u32,
     },
-    /// The process start has a number.
     IncarnationStarted {
-        /// The number.
         incarnation: Incarnation,
     },
     /// The definition is a version of its subject.
     SchemaRegistered {
-        /// The subject's number.
         id: SchemaId,
-        /// The version.
         version: u32,
-        /// Whether it was not there before.
+        /// Whether this change added the version.
         is_new: bool,
     },
-    /// These versions are gone.
     SchemaDeleted {
-        /// Their numbers.
         versions: Vec<u32>,
     },
-    /// The subject promises this.
     CompatibilitySet {
-        /// Mode and levels.
         promise: Promise,
     },
     /// The topic, or these partitions of it, have the subject and the policy.
     TopicSchemaSet {
-        /// In order.
         topics: Vec<TopicRef>,
     },
 }
 
 impl Outcome {
-    /// Whether brokers have to act upon it. The rest they look up when they need it, or know because
-    /// they asked for it.
+    /// Returns whether brokers must be notified of this outcome. Other outcomes are read from the
+    /// catalog on demand, or matter only to the proposer.
     pub fn is_followed(&self) -> bool {
         !matches!(
             self,
@@ -865,7 +788,7 @@ impl Outcome {
     }
 }
 
-/// What [`AttachConsumer`] had to do.
+/// The effect of [`AttachConsumer`] on the subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Attachment {
@@ -873,6 +796,6 @@ pub enum Attachment {
     SubscriptionCreated,
     /// The subscription existed; the consumer, its filters or the kind were new.
     Updated,
-    /// Everything was so already.
+    /// The consumer was already recorded with the same settings.
     Unchanged,
 }

@@ -1,4 +1,4 @@
-//! Notes which process start had the log open last.
+//! Records the last incarnation that opened the log.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -6,11 +6,11 @@ use danube_core::fault::Fault;
 use danube_core::ids::Incarnation;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["noted", "unknown start: precondition"];
 
-/// Notes that a process start has opened the log, after the log's directory says so itself: a log that
-/// says less at a later start is missing, or older than the catalog.
+/// Records that an incarnation opened the log. Proposed after the log directory records it, so a
+/// lower value on disk later reveals a missing or outdated log.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -24,7 +24,6 @@ pub(super) const OUTCOMES: &[&str] = &["noted", "unknown start: precondition"];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OpenLog {
-    /// The start.
     pub incarnation: Incarnation,
 }
 

@@ -1,4 +1,4 @@
-//! Says where a broker of the cluster is.
+//! Registers a broker and its addresses.
 
 use super::{Outcome, Stamp};
 use crate::broker::check_text;
@@ -7,13 +7,13 @@ use danube_core::fault::Fault;
 use danube_core::ids::Incarnation;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["registered", "is back", "too long: invalid", "too old: precondition"];
 
-/// Says where the proposing broker is, and that it is there; each start of a broker begins with it. One that the cluster
-/// does not know yet gets topics from then on, or waits until somebody activates it. One that was away keeps the topics
-/// that nobody has taken over yet. The first one gives the cluster its format level.
+/// Registers the proposing broker's addresses and marks it reachable, at every start. A returning
+/// broker keeps topics that were not yet taken over. The first broker sets the cluster's format
+/// level.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, BrokerAddresses, change::*};
@@ -29,11 +29,11 @@ pub(super) const OUTCOMES: &[&str] =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegisterBroker {
-    /// Where it is.
+    /// The broker's advertised addresses.
     pub at: BrokerAddresses,
-    /// The format level that it knows.
+    /// Highest format level that the broker supports.
     pub level: u32,
-    /// Whether it waits for somebody to activate it, if it is new.
+    /// Whether a new broker starts drained, until an operator activates it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drained: bool,
 }

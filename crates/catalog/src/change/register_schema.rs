@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "first version",
     "next version",
@@ -22,17 +22,15 @@ pub(super) const OUTCOMES: &[&str] = &[
 
 /// Longest description, in bytes.
 pub const DESCRIPTION_LEN_MAX: usize = 4096;
-/// Longest name of whoever made a version or a change, and longest tag, in bytes.
+/// Maximum length of an author name or tag, in bytes.
 pub const LABEL_LEN_MAX: usize = 255;
-/// Tags of one version.
+/// Maximum number of tags per schema version.
 pub const TAGS_MAX: usize = 64;
 
-/// Adds a version to a subject. A definition that means the same as an existing version is that
-/// version.
+/// Adds a version to a schema subject, or returns an existing equivalent version.
 ///
-/// Whether the new version may follow the others was decided by the proposer, who has the parsers,
-/// and holds only while the subject is at the revision that it looked at. So registrations of many
-/// proposers make one history: all but the first are told to look again.
+/// The proposer checks compatibility against revision `expects`. If the subject has changed since,
+/// the change fails and must be checked again.
 ///
 /// ```
 /// # use danube_core::{FaultKind, SchemaType, SubjectName, WallMs};
@@ -58,23 +56,22 @@ pub const TAGS_MAX: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegisterSchema {
-    /// The subject.
     pub subject: SubjectName,
     /// The language of the definition.
     pub schema_type: SchemaType,
-    /// Exactly as it came.
+    /// The schema text exactly as submitted.
     pub definition: Arc<str>,
-    /// Of its canonical form.
+    /// Hash of the definition's canonical form.
     pub fingerprint: Arc<str>,
-    /// What its references stand for: subject and version.
+    /// The version of each subject that the schema references.
     pub references: BTreeMap<SubjectName, u32>,
-    /// For people; at most [`DESCRIPTION_LEN_MAX`] bytes.
+    /// Free-form description of at most [`DESCRIPTION_LEN_MAX`] bytes.
     pub description: Arc<str>,
-    /// Who made it, as they say; at most [`LABEL_LEN_MAX`] bytes.
+    /// Self-reported author, at most [`LABEL_LEN_MAX`] bytes.
     pub created_by: Arc<str>,
     /// At most [`TAGS_MAX`] of at most [`LABEL_LEN_MAX`] bytes.
     pub tags: Vec<String>,
-    /// Who asks, as far as the broker knows.
+    /// Identity of the requester, as determined by the broker.
     pub by: String,
     /// The revision of the subject that the check was made against; 0 for a new one.
     pub expects: u64,

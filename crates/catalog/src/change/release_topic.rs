@@ -1,4 +1,4 @@
-//! Lets go of a topic that is to move.
+//! Completes a topic move.
 
 use super::assign_topic::{assigned, at_epoch};
 use super::{Outcome, Stamp};
@@ -7,7 +7,7 @@ use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, NodeId, TopicId, WallMs};
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "released",
     "stays: precondition",
@@ -16,8 +16,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "assigned meanwhile: retry",
 ];
 
-/// Lets go of a topic that [`AssignTopic`](super::AssignTopic) gave to another broker, which owns it
-/// from now on. The owner proposes it once the log has answered everything that it wrote.
+/// Transfers a topic to the broker chosen by [`AssignTopic`](super::AssignTopic). The owner
+/// proposes this once all its log writes have completed.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -30,29 +30,29 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseTopic {
-    /// The topic or topic partition.
     pub topic: TopicId,
     /// The epoch in which the owner served it.
     pub epoch: Epoch,
-    /// The broker that has its log by now. The topic goes to no other one.
+    /// The broker that received the topic's log. The release fails if the move now has another
+    /// target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeId>,
-    /// Which move that log was sent for.
+    /// Identifies the move for which the log was transferred.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
 }
 
-/// The format level from which on a release names its move.
+/// First format level at which a topic release identifies its move.
 pub const HANDOVER_LEVEL: u32 = 14;
 
-/// Tells a move from a later one to the same broker. In between, that broker may have dropped its copy, and the owner may have
-/// acknowledged more.
+/// Distinguishes a topic move from a later one to the same broker. In between, the target may have
+/// dropped its copy and the owner may have acknowledged more writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Handover {
-    /// As the topic had it when its log was sent.
+    /// The topic's assignment time when its log was transferred.
     pub assigned_at: Option<WallMs>,
-    /// The owner's process start.
+    /// The owner's incarnation.
     pub incarnation: Incarnation,
 }
 

@@ -1,4 +1,4 @@
-//! Forgets a broker that belongs to the cluster no more.
+//! Removes a broker from the catalog.
 
 use super::set_broker_state::unknown;
 use super::{Outcome, Stamp};
@@ -7,11 +7,11 @@ use danube_core::fault::Fault;
 use danube_core::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["removed", "has topics: precondition", "unknown broker: not_found"];
 
-/// Forgets a broker, which has no topics any more.
+/// Removes a broker from the catalog. Fails if it still owns topics.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -23,7 +23,6 @@ pub(super) const OUTCOMES: &[&str] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveBroker {
-    /// The broker.
     pub broker: NodeId,
 }
 

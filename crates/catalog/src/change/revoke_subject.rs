@@ -1,4 +1,4 @@
-//! Ends the tokens that a subject has.
+//! Revokes a principal's tokens.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -6,10 +6,10 @@ use danube_core::fault::Fault;
 use danube_core::name::PrincipalName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["revoked", "the last administrator: precondition"];
 
-/// Refuses all tokens of a subject that were issued until now, and those that do not say when.
+/// Revokes all of a principal's tokens that were issued up to now or have no issue time.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -25,9 +25,10 @@ pub(super) const OUTCOMES: &[&str] = &["revoked", "the last administrator: preco
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeSubject {
-    /// As their tokens name it.
+    /// The principal named in the tokens' subject claim.
     pub subject: PrincipalName,
-    /// Whom the proposer's configuration allows everything.
+    /// Super admins from the proposing broker's configuration, used to check that an administrator
+    /// remains.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub super_admins: Vec<PrincipalName>,
 }

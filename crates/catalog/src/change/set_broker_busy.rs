@@ -1,4 +1,4 @@
-//! Says whether a broker has much more to do than others.
+//! Marks a broker as overloaded or not.
 
 use super::set_broker_state::unknown;
 use super::{Outcome, Stamp};
@@ -7,17 +7,15 @@ use danube_core::fault::Fault;
 use danube_core::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["set", "unknown broker: not_found"];
 
-/// Says whether a broker is busy: new topics go to others then. This is all that the catalog knows of loads, and is written only
-/// when it changes.
+/// Sets a broker's busy flag, which steers new topics to other brokers. It is the only load data in
+/// the catalog, and is written only when it changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetBrokerBusy {
-    /// The broker.
     pub broker: NodeId,
-    /// Whether it is.
     pub is_busy: bool,
 }
 

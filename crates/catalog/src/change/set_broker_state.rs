@@ -1,4 +1,4 @@
-//! Says whether a broker takes topics.
+//! Sets whether a broker accepts topics.
 
 use super::{Outcome, Stamp};
 use crate::broker::check_text;
@@ -7,10 +7,10 @@ use danube_core::fault::Fault;
 use danube_core::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["set", "too long: invalid", "unknown broker: not_found"];
 
-/// Says whether a broker takes topics. Those that it has go one by one, as the broker gives them away.
+/// Sets whether a broker accepts topics. A draining broker then hands its topics over one by one.
 ///
 /// ```
 /// # use danube_catalog::{BrokerState, Catalog, change::*};
@@ -23,11 +23,9 @@ pub(super) const OUTCOMES: &[&str] = &["set", "too long: invalid", "unknown brok
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetBrokerState {
-    /// The broker.
     pub broker: NodeId,
-    /// What it does from now on.
     pub state: BrokerState,
-    /// Why, in words.
+    /// Human-readable reason for the state change.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
 }

@@ -1,4 +1,4 @@
-//! Says what a subject promises about its versions.
+//! Sets a schema subject's compatibility rules.
 
 use super::delete_schema::unknown_subject;
 use super::{Outcome, Stamp};
@@ -7,11 +7,11 @@ use danube_core::fault::Fault;
 use danube_core::schema::{Compatibility, JsonLevel, Levels, ProtobufLevel, SubjectName};
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["set", "unchanged", "unknown subject: not_found"];
 
-/// Sets mode and levels of a subject; what is not given stays. Existing versions are not looked at
-/// again: the promise is about what comes.
+/// Sets a subject's compatibility mode and levels; `None` keeps the current value. Existing
+/// versions are not rechecked.
 ///
 /// ```
 /// # use danube_core::{Compatibility, FaultKind, SubjectName, WallMs};
@@ -31,15 +31,13 @@ pub(super) const OUTCOMES: &[&str] = &["set", "unchanged", "unknown subject: not
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetCompatibility {
-    /// The subject.
     pub subject: SubjectName,
-    /// The mode.
     pub mode: Option<Compatibility>,
     /// The level for JSON Schema.
     pub json: Option<JsonLevel>,
     /// The level for Protobuf.
     pub protobuf: Option<ProtobufLevel>,
-    /// Who asks, as far as the broker knows.
+    /// Identity of the requester, as determined by the broker.
     pub by: String,
 }
 
@@ -61,7 +59,7 @@ impl SetCompatibility {
         if from != to {
             subject.compatibility = to.mode;
             subject.levels = to.levels;
-            // Whoever has checked under the old promise has to check again.
+            // Invalidate compatibility checks made under the old rules.
             subject.revision += 1;
             subject.remember(stamp.at, &self.by, SubjectEvent::CompatibilitySet { from, to });
         }

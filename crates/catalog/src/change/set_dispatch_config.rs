@@ -1,4 +1,4 @@
-//! Says how many deliveries of a subscription may be unsettled at a time.
+//! Limits a subscription's in-flight deliveries.
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::Catalog;
@@ -7,7 +7,7 @@ use danube_core::intent::Delivery;
 use danube_core::name::{SubscriptionName, TopicName};
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set on partitions",
@@ -20,7 +20,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// Most deliveries of one subscription that may be unsettled at a time.
 pub const UNACKED_MESSAGES_MAX: u32 = 10_000;
 
-/// Sets the window of a subscription, on a topic or on all its partitions that have it.
+/// Sets a subscription's in-flight limit on a topic, or on each partition that has the
+/// subscription.
 ///
 /// ```
 /// # use danube_core::{FaultKind, SubscriptionName, TopicName, WallMs};
@@ -38,9 +39,8 @@ pub const UNACKED_MESSAGES_MAX: u32 = 10_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetDispatchConfig {
-    /// A topic, a topic partition, or a partitioned topic.
+    /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
-    /// The subscription.
     pub subscription: SubscriptionName,
     /// Deliveries that may be unsettled at a time, 1 to [`UNACKED_MESSAGES_MAX`].
     pub max_unacked_messages: u32,

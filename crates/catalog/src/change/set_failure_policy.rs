@@ -1,4 +1,4 @@
-//! Says what a subscription does with failures.
+//! Sets a subscription's redelivery and dead-letter policy.
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, POLICIES_AHEAD_MAX};
@@ -8,7 +8,7 @@ use danube_core::name::{SubscriptionName, TopicName};
 use danube_core::policy::FailurePolicy;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set on partitions",
@@ -23,8 +23,8 @@ pub(super) const OUTCOMES: &[&str] = &[
     "too many ahead: exhausted",
 ];
 
-/// Sets the failure policy of a subscription, on a topic or on all its partitions. A subscription
-/// that does not exist yet will have it from its first day.
+/// Sets a subscription's failure policy on a topic or all its partitions. If the subscription does
+/// not exist yet, the policy applies when it is created.
 ///
 /// ```
 /// # use danube_core::{FailurePolicy, FaultKind, SubscriptionName, TopicName, WallMs};
@@ -43,14 +43,12 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetFailurePolicy {
-    /// A topic, a topic partition, or a partitioned topic.
+    /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
-    /// The subscription.
     pub subscription: SubscriptionName,
-    /// The policy.
     pub policy: FailurePolicy,
-    /// Whether a person sets it: then it stays as it is when a manifest gives the topic another
-    /// intent, also where it is just what the old one gave. Level 5.
+    /// Whether an operator set the policy explicitly, so that it survives a change of the topic's
+    /// intent. Requires format level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_hand: bool,
 }

@@ -8,7 +8,7 @@ use danube_core::intent::Intent;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set on partitions",
@@ -35,7 +35,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 pub struct SetIntent {
     /// A topic without partitions, or the base name of a partitioned topic.
     pub topic: TopicName,
-    /// What it is for from now on.
+    /// The topic's new intent.
     pub intent: Intent,
 }
 

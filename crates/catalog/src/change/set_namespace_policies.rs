@@ -7,11 +7,11 @@ use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["set", "cleared", "unknown namespace: not_found", "limits: invalid"];
 
-/// Sets some limits and leaves others to the broker again; what is in neither list stays.
+/// Sets or clears a namespace's limits. Limits in neither list are unchanged.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*, settings::*};
@@ -30,11 +30,10 @@ pub(super) const OUTCOMES: &[&str] =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetNamespacePolicies {
-    /// The namespace.
     pub namespace: NamespaceName,
-    /// What it sets from now on.
+    /// Limits to set.
     pub set: Limits,
-    /// What it leaves to the broker from now on.
+    /// Limits to reset to the broker default.
     pub clear: Vec<Limit>,
 }
 

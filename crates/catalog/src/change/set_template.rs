@@ -1,4 +1,4 @@
-//! Says what topics under a pattern are that are made by their first use.
+//! Sets the template for auto-created topics that match a pattern.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, TEMPLATES_MAX, Template};
@@ -6,7 +6,7 @@ use danube_core::fault::Fault;
 use danube_core::pattern::TopicPattern;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set instead of another",
@@ -19,7 +19,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "one too many: exhausted",
 ];
 
-/// Makes a template, or puts another in its place. Topics that are there stay what they are.
+/// Creates or replaces a topic template. Existing topics keep their settings.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, Template, TopicOverrides, change::*};
@@ -42,9 +42,9 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetTemplate {
-    /// Which topics.
+    /// Pattern of the topic names that the template applies to.
     pub pattern: TopicPattern,
-    /// What they are.
+    /// Settings for the auto-created topics.
     pub template: Template,
 }
 

@@ -1,4 +1,4 @@
-//! Says what becomes of messages that do not fit their topic's subject.
+//! Sets how a topic handles messages that fail schema validation.
 
 use super::configure_topic_schema::set;
 use super::{Outcome, Stamp};
@@ -8,7 +8,7 @@ use danube_core::name::TopicName;
 use danube_core::schema::ValidationPolicy;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["set", "set on partitions", "unknown topic: not_found", "no subject: precondition"];
 
@@ -31,13 +31,13 @@ pub(super) const OUTCOMES: &[&str] =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetValidationPolicy {
-    /// A topic, a topic partition, or a partitioned topic.
+    /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
-    /// What becomes of a message that does not fit.
+    /// How the broker handles a message that fails schema validation.
     pub validation_policy: ValidationPolicy,
     /// Whether payloads are decoded and checked, not only their schema ids.
     pub enable_payload_validation: bool,
-    /// Who asks, as far as the broker knows.
+    /// Identity of the requester, as determined by the broker.
     pub by: String,
 }
 

@@ -1,14 +1,14 @@
-//! Numbers the start of a process.
+//! Allocates an incarnation number for a starting broker.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["started"];
 
-/// Gives a starting process a number that no other start of this data has had.
+/// Allocates a unique incarnation number for a starting broker process.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};

@@ -8,40 +8,41 @@ use danube_core::ids::{Epoch, Incarnation, Offset, TopicId};
 use danube_core::intent::Persistence;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["taken, or called off", "of an earlier start: precondition"];
 
-/// More offsets than an owner gives in the seconds for which it goes on without the shared store. Two million times as many are
-/// still whole numbers for every client.
+/// Offsets skipped on failover: more than an owner can assign while cut off from remote storage.
+/// Two million such gaps stay below 2^53, so every client can represent them exactly.
 const UNSHIPPED_OFFSETS: u64 = 1 << 32;
 
-/// Makes topics the proposer's, who has fenced their owner's log in the shared store and copied them from there. Those whose
-/// failover is another one by now stay as they are; so proposing it twice does no harm.
+/// Transfers topics to the proposer, which has fenced the old owner's log in remote storage and
+/// copied them. Topics whose failover was superseded are skipped, so the change is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TakeOver {
-    /// The proposer's process start. A later one may have begun to copy anew.
+    /// The proposer's incarnation. It must be current, because a later one may have restarted the
+    /// copy.
     pub incarnation: Incarnation,
-    /// What it has copied.
+    /// The topics that the proposer copied from remote storage.
     pub topics: Vec<CopiedTopic>,
 }
 
-/// A topic that its heir has copied.
+/// A topic that its successor has copied from remote storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CopiedTopic {
-    /// The topic or topic partition.
     pub topic: TopicId,
-    /// The epoch of its owner.
+    /// The topic's epoch under the old owner.
     pub epoch: Epoch,
-    /// Of the [`Failover`](crate::Failover) that the heir knew of before it fenced.
+    /// The [`Failover`](crate::Failover) attempt that the successor saw before fencing.
     pub attempt: u64,
-    /// One past the last offset that the store had.
+    /// Exclusive end offset of the messages found in remote storage.
     pub end: Offset,
 }
 
 impl Topic {
-    /// Where new messages begin after a failover that has found those below `end`: above all that its owner can have promised.
+    /// Returns the first offset for new messages after a failover that recovered up to `end`. It
+    /// exceeds any offset that the old owner could have acknowledged.
     pub fn first_offset_after(&self, end: Offset) -> Offset {
         let is_forced = self.failover.is_some_and(|failover| failover.accepts_loss);
         end.max(self.first_offset).plus(if is_forced { OFFSETS } else { UNSHIPPED_OFFSETS })

@@ -1,18 +1,19 @@
-//! Says that the log may have the steps of tasks from now on.
+//! Raises the format level so that the log may contain task records.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use danube_core::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["raised"];
 
-/// The format level that knows tasks.
+/// First format level that supports tasks.
 pub const TASKS_LEVEL: u32 = 13;
 
-/// Changes nothing but the catalog's level. An older version then refuses the data with a sentence, where it would take those
-/// steps for damage. A broker that is alone proposes it when it starts; a cluster is [raised](super::FinalizeUpgrade).
+/// Only raises the catalog's format level, so that older versions refuse the data instead of
+/// reporting task records as corruption. A standalone broker proposes it at startup; a cluster uses
+/// [`FinalizeUpgrade`](super::FinalizeUpgrade).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UseTasks {}
