@@ -1,4 +1,4 @@
-//! What has moved away from what manifests declared, and who moved it.
+//! Detects drift: differences between the catalog and the last applied manifests.
 
 use super::plan::FieldChange;
 use crate::object_fields::{dead_letter_topics, fields};
@@ -7,32 +7,30 @@ use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use std::collections::BTreeSet;
 
-/// How an object drifted.
+/// How an object differs from its last applied manifest.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Drifted {
-    /// Fields are not what was declared: `old` is declared, `new` is there.
+    /// Some fields differ: `old` is the declared value, `new` the current one.
     Changed(Vec<FieldChange>),
-    /// It is gone.
+    /// The declared object no longer exists.
     Missing,
-    /// Nobody declared it, and it is in a namespace of which somebody declared something; or it gives
-    /// rights, and some of these are declared.
+    /// No manifest declares the object, although one manages its namespace or, for a binding, other
+    /// bindings.
     Unmanaged,
 }
 
-/// One object that drifted.
+/// An object whose state differs from the applied manifests.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Drift {
-    /// Whose manifest declares it; empty when nobody's does.
+    /// Owner of the declaring manifest; empty for an unmanaged object.
     pub owner: String,
-    /// The object.
     pub object: ObjectKey,
-    /// How.
     pub how: Drifted,
-    /// The last change by a person since it was declared, as far as the catalog remembers.
+    /// The latest audit trail entry for the object since it was applied, if still retained.
     pub last: Option<TrailLine>,
 }
 
-/// Compares what there is with what `owner`, or everybody, declared last.
+/// Compares the catalog with the manifest last applied by `owner`, or by all owners if `None`.
 pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
     let mut found = Vec::new();
     let mut namespaces = BTreeSet::new();
@@ -82,8 +80,8 @@ fn namespace_of(key: &ObjectKey) -> Option<NamespaceName> {
     }
 }
 
-/// Templates, topics and bindings that nobody declared. Dead-letter topics belong to the topic that they
-/// are of, and topics that a template made to the template.
+/// Returns the templates, topics and bindings that no manifest declares, excluding dead-letter
+/// topics and topics created from a template.
 fn unmanaged(
     catalog: &Catalog,
     namespaces: &BTreeSet<NamespaceName>,

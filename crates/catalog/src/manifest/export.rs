@@ -1,6 +1,6 @@
-//! What there is, as a manifest.
+//! Exports the catalog as a YAML manifest.
 //!
-//! Law: applied where it was taken from, it changes nothing.
+//! Invariant: applying an export to the catalog it came from changes nothing.
 
 use crate::object_fields::{dead_letter_topics, fields, first, policy_fields};
 use crate::security::Scope;
@@ -12,8 +12,8 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// The namespaces with their topics and subscriptions, and the schemas these use; all of it when
-/// `only` is empty.
+/// Exports the namespaces in `only` with their topics, subscriptions and schemas. Exports
+/// everything if `only` is empty.
 pub fn export(catalog: &Catalog, only: &BTreeSet<NamespaceName>, owner: &str) -> String {
     let is_wanted = |name: &NamespaceName| {
         name.as_str() != SYSTEM_NAMESPACE && (only.is_empty() || only.contains(name))
@@ -32,7 +32,7 @@ pub fn export(catalog: &Catalog, only: &BTreeSet<NamespaceName>, owner: &str) ->
         namespace(catalog, &mut text, name);
         let of_namespace = catalog.topics_in(name).map(|(topic, _)| topic.base());
         let is_said = |topic: &TopicName| match first(catalog, topic).map(|known| &known.template) {
-            // Its template says it.
+            // The exported template covers this topic.
             Some(Some(_)) => false,
             _ => !made_along.contains(topic) || has_own(catalog, topic),
         };
@@ -46,14 +46,15 @@ pub fn export(catalog: &Catalog, only: &BTreeSet<NamespaceName>, owner: &str) ->
     for name in &topics {
         topic(catalog, &mut text, name);
     }
-    // Who may do what is said for the cluster as a whole.
+    // Roles and bindings are cluster-wide, so only a full export includes them.
     if only.is_empty() {
         security(catalog, &mut text);
     }
     text
 }
 
-/// Whether a dead-letter topic has anything that it would not get when it is made along.
+/// Returns whether a dead-letter topic has overrides, subscriptions or a schema, and so must be
+/// exported explicitly.
 fn has_own(catalog: &Catalog, name: &TopicName) -> bool {
     catalog.topic(name).is_some_and(|topic| {
         !topic.overrides.is_empty()
@@ -96,7 +97,8 @@ fn schemas(catalog: &Catalog, text: &mut String, topics: &BTreeSet<TopicName>, a
     }
 }
 
-/// The templates of the namespaces that are wanted; those of several only with everything.
+/// Writes the templates of the selected namespaces. Templates that span namespaces appear only in a
+/// full export.
 fn templates(catalog: &Catalog, text: &mut String, only: &BTreeSet<NamespaceName>) {
     let is_wanted = |pattern: &TopicPattern| {
         only.is_empty() || pattern.namespace().is_some_and(|name| only.contains(&name))
@@ -151,7 +153,7 @@ fn security(catalog: &Catalog, text: &mut String) {
     }
 }
 
-/// What topics and templates have in common.
+/// Writes the settings shared by topics and templates.
 fn settings(text: &mut String, found: &Fields) {
     let has_intent = found.contains_key("intent");
     for field in ["intent", "delivery", "partitions", "wal_sync", "persistence"] {
@@ -197,7 +199,7 @@ fn subscriptions(catalog: &Catalog, text: &mut String, name: &TopicName) {
     let own = topic.own_policy(name).map(|policy| policy_fields(&policy)).unwrap_or_default();
     for (mut fields, key) in known {
         let ObjectKey::Subscription(_, subscription) = &key else { continue };
-        // What it inherits is left to the topic.
+        // Omit values that the subscription inherits from its topic.
         fields.retain(|field, value| own.get(field) != Some(value));
         let _ = writeln!(text, "      - name: {}", scalar(&subscription.as_str().into()));
         if let Some(kind) = fields.get("type") {
@@ -208,7 +210,7 @@ fn subscriptions(catalog: &Catalog, text: &mut String, name: &TopicName) {
     }
 }
 
-/// The fields `group.…` under a key of their own.
+/// Writes the fields prefixed with `group.` as a nested YAML map.
 fn nested(text: &mut String, depth: usize, group: &str, fields: &Fields, skip: &[&str]) {
     let prefix = format!("{group}.");
     let members: Vec<_> = fields
@@ -232,7 +234,7 @@ fn write_line(text: &mut String, depth: usize, key: &str, value: Option<&Value>)
     };
 }
 
-/// A scalar in YAML: as it is where nothing can be misread, else in quotes as JSON has them.
+/// Formats a YAML scalar, with JSON quoting if it could be misread.
 fn scalar(value: &Value) -> String {
     match value {
         Value::String(text) if is_plain(text) => text.clone(),

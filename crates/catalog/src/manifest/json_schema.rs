@@ -1,6 +1,6 @@
-//! The form of manifests as a JSON Schema, for editors.
+//! The JSON Schema of manifests, for editors.
 //!
-//! What an editor cannot know, such as whether a namespace exists, is told by the plan.
+//! Checks that need the catalog, such as whether a namespace exists, happen during planning.
 
 use crate::access::Permission;
 use crate::settings::{LIMITS, Limit};
@@ -9,7 +9,7 @@ use danube_core::intent::INTENT_NAMES;
 use danube_core::task::QUEUE_SETTINGS;
 use serde_json::{Map, Value, json};
 
-/// The schema; `docs/manifest.schema.json` is this.
+/// Returns the manifest JSON Schema, published as `docs/manifest.schema.json`.
 pub fn json_schema() -> Value {
     let policies = policies();
     let mut schema = object(
@@ -249,7 +249,8 @@ const OF_TOPICS_ONLY: [&str; 7] = [
     "storage_mode",
 ];
 
-/// As a topic, but for what only one that is there can have.
+/// Returns the schema for a template: a topic's keys without the topic-only ones, plus pattern and
+/// expiry.
 fn template(policies: &Value) -> Value {
     let mut settings = topic(policies)["properties"].take();
     if let Some(known) = settings.as_object_mut() {
@@ -289,7 +290,7 @@ fn subscription() -> Value {
     )
 }
 
-/// What topics promise that are made once there is a store.
+/// Returns the schema for the default persistence of new topics when remote storage is configured.
 fn new_topics() -> Value {
     json!({"enum": ["wal", "wal_shipped", "tier"], "default": "wal_shipped",
         "description": "What new topics with an intent promise of it"})

@@ -1,13 +1,10 @@
-//! Manifests: what a cluster is to look like, declared in a file.
+//! Manifests: declarative descriptions of a cluster's desired state.
 //!
-//! [`read`] turns text into a tree whose every node knows its line, [`Manifest::parse`] the tree
-//! into declared objects, [`plan`] the declared objects and a catalog into steps, [`drift`] says
-//! what has moved away from what was declared, [`export`] writes what there is as a manifest. Files,
-//! sockets and parsers of schemas are left to others.
+//! [`read`] parses YAML, [`Manifest::parse`] validates it, and [`plan`] computes the steps to
+//! apply. [`drift`] reports later deviations, and [`export`] writes the catalog as a manifest.
 //!
-//! Law: a dry run and a real run have the same plan, for both are the value that [`plan`] returns;
-//! and it is tried on a copy of the catalog, so what the catalog would refuse is told before
-//! anything is written.
+//! Dry runs and real runs use the same plan. It is tried on a copy of the catalog, so errors are
+//! reported before anything is written.
 
 mod declare;
 mod drift;
@@ -29,14 +26,14 @@ pub use node::{Mark, Node, NodeValue};
 pub use plan::{Action, FieldChange, Item, Options, Plan, SchemaFacts, candidates, plan};
 pub use read::{read, read_settings};
 
-/// What is wrong at some place of a manifest.
+/// A validation error in a manifest, with its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Where; `None` for the whole.
+    /// File and line; `None` if the problem concerns the whole manifest.
     pub at: Option<Mark>,
-    /// Which entry, such as ``topic `/agents/events` ``; empty for none.
+    /// The affected entry, such as ``topic `/agents/events` ``; may be empty.
     pub entry: String,
-    /// What is wrong and what to do: lower case, no final dot.
+    /// Error message with cause and remedy, in lower case without a final period.
     pub why: String,
 }
 

@@ -1,14 +1,14 @@
-//! A document as a tree whose every node knows where it was written.
+//! A YAML document tree with source locations.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A place in a file.
+/// A source location: file name and line.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark {
-    /// The file, as the user called it.
+    /// File name as given by the user.
     pub file: Arc<str>,
-    /// The line, from 1.
+    /// One-based line number.
     pub line: u32,
 }
 
@@ -18,32 +18,29 @@ impl fmt::Display for Mark {
     }
 }
 
-/// A value and where it was written.
+/// A YAML value with its source location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// Where.
     pub at: Mark,
-    /// What.
     pub value: NodeValue,
 }
 
-/// What a node is.
+/// The content of a YAML node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeValue {
-    /// Nothing, `null` or `~`.
+    /// An empty value, `null` or `~`.
     Null,
-    /// A word or number without quotes, as it was written.
+    /// An unquoted scalar, exactly as written.
     Plain(String),
-    /// Text in quotes or in a block.
+    /// A quoted or block scalar.
     Text(String),
-    /// A list.
     List(Vec<Node>),
     /// Keys and values, in the order in which they were written.
     Map(Vec<(Node, Node)>),
 }
 
 impl NodeValue {
-    /// What it is, for sentences.
+    /// Returns the node's type as a phrase for error messages.
     pub fn kind(&self) -> &'static str {
         match self {
             NodeValue::Null => "nothing",

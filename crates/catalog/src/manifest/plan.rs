@@ -1,8 +1,7 @@
-//! What has to be done so that a catalog looks as a manifest declares.
+//! Computes the steps that bring a catalog to the state that a manifest declares.
 //!
-//! Each object is planned on a copy of the catalog that has had all earlier steps, so that the plan
-//! is what will happen. Law: what cannot be changed without losing something is a conflict, never a
-//! deletion and a new creation, unless that was asked for by name.
+//! Each object is planned against a copy of the catalog with all earlier steps applied. A change
+//! that would lose data is a conflict, unless the user asked to replace that topic.
 
 mod namespace;
 mod planner;
@@ -25,27 +24,27 @@ use danube_core::schema::{Compatibility, SubjectName};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is to be done about one object.
+/// The action that a manifest plan takes on one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// It does not exist and is made.
+    /// The object does not exist and will be created.
     Create,
-    /// Some fields become others.
+    /// Some of the object's fields will change.
     Update,
-    /// It is as declared.
+    /// The object already matches the manifest.
     Unchanged,
-    /// It cannot become what is declared.
+    /// The object cannot be changed to match the manifest.
     Conflict,
-    /// It cannot become what is declared and is made anew, losing what is in it.
+    /// The object will be deleted and recreated, losing its data.
     Replace,
-    /// It is no longer declared and goes.
+    /// The object is no longer declared and will be deleted.
     Prune,
-    /// It is no longer declared, and something speaks against removing it.
+    /// The object is no longer declared but cannot be deleted, for example because it is in use.
     Blocked,
 }
 
 impl Action {
-    /// The word that people and programs read.
+    /// Returns the action's name in text and JSON output.
     pub fn as_str(self) -> &'static str {
         match self {
             Action::Create => "create",
@@ -59,40 +58,38 @@ impl Action {
     }
 }
 
-/// One field that becomes another value.
+/// The old and new value of one field of an object.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FieldChange {
-    /// Its name, for example `retention.time_ms`.
+    /// Field name, for example `retention.time_ms`.
     pub field: String,
-    /// What it was; `None` when it was not set.
+    /// Previous value; `None` if it was unset.
     pub old: Option<Value>,
-    /// What it becomes; `None` when it is left to the layers below.
+    /// New value; `None` if the field reverts to its inherited default.
     pub new: Option<Value>,
 }
 
-/// One line of a plan.
+/// The planned action for one object.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Item {
-    /// What is to be done.
     pub action: Action,
-    /// To which object.
     pub object: ObjectKey,
-    /// Where it is declared; `None` for what no longer is.
+    /// Location of the declaration; `None` if the manifest does not declare the object.
     pub at: Option<Mark>,
     /// The fields that change.
     pub fields: Vec<FieldChange>,
-    /// Why it is a conflict or blocked; else empty.
+    /// Reason for a conflict or blocked deletion; otherwise empty.
     pub why: String,
-    /// What should be known besides.
+    /// Warnings to show to the user.
     pub warnings: Vec<String>,
-    /// What is proposed to the catalog; `None` when there is nothing to do.
+    /// The step to propose to the catalog; `None` if there is nothing to apply.
     pub step: Option<ApplyStep>,
-    /// Where a new subscription starts; the proposer knows which offsets that means.
+    /// Start position of a new subscription, which the proposer resolves to offsets.
     pub start: Option<Position>,
 }
 
 impl Item {
-    /// The topic whose intent becomes another.
+    /// Returns the topic's name if this item changes its intent.
     fn topic_with_new_intent(&self) -> Option<&TopicName> {
         let ObjectKey::Topic(name) = &self.object else { return None };
         let is_new = |change: &FieldChange| change.field == "intent" && change.new.is_some();
@@ -100,30 +97,32 @@ impl Item {
     }
 }
 
-/// How to plan.
+/// Options for planning a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Options {
     /// Remove what the same owner declared before and declares no longer.
     pub prune: bool,
-    /// Kinds of objects that may be removed, as [`ObjectKey::kind`] has them; all when empty.
+    /// Object kinds that may be pruned, as named by [`ObjectKey::kind`]; empty means all.
     pub prune_kinds: BTreeSet<String>,
-    /// Topics that may be made anew where they cannot become what is declared.
+    /// Topics that may be deleted and recreated if they cannot be updated in place.
     pub replace: BTreeSet<TopicName>,
-    /// Where an intent changes, give subscriptions what they inherit from the new one.
+    /// When a topic's intent changes, update the failure policy values that its subscriptions
+    /// inherited.
     pub update_subscriptions: bool,
-    /// Remove and replace even what has data or clients.
+    /// Prune and replace objects even if they have data or clients.
     pub force: bool,
-    /// Who applies, as far as the broker knows.
+    /// Identity of the requester, as determined by the broker.
     pub by: String,
-    /// Whom the broker's own configuration allows everything.
+    /// Super admins from the broker's configuration.
     pub super_admins: Vec<PrincipalName>,
 }
 
 impl Options {
-    /// Checks that they fit `manifest`.
+    /// Validates the options against `manifest`.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), naming what does not.
+    /// [`Invalid`](crate::FaultKind::Invalid) for an unknown prune kind, or a topic to replace that
+    /// is not declared.
     pub fn check(&self, manifest: &Manifest) -> Result<(), Fault> {
         if let Some(kind) =
             self.prune_kinds.iter().find(|kind| !OBJECT_KINDS.contains(&kind.as_str()))
@@ -151,19 +150,18 @@ impl Options {
     }
 }
 
-/// Everything to be done, in order.
+/// The ordered actions that bring the catalog in line with a manifest.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
-    /// Whose manifest it is.
+    /// Owner name of the manifest.
     pub owner: String,
-    /// The lines.
     pub items: Vec<Item>,
-    /// What the owner declared before and declares no longer, where pruning was not asked for.
+    /// Objects that the owner no longer declares and that were not selected for pruning.
     pub undeclared: Vec<ObjectKey>,
 }
 
 impl Plan {
-    /// Whether something in it cannot be done, so that nothing is.
+    /// Returns whether any item is a conflict or blocked, in which case nothing is applied.
     pub fn is_refused(&self) -> bool {
         self.items.iter().any(|item| matches!(item.action, Action::Conflict | Action::Blocked))
     }
@@ -178,27 +176,29 @@ impl Plan {
         topics.collect()
     }
 
-    /// Whether it changes anything that a person would notice.
+    /// Returns whether the plan creates, updates, replaces or prunes any object.
     pub fn has_changes(&self) -> bool {
         let changes = [Action::Create, Action::Update, Action::Replace, Action::Prune];
         self.items.iter().any(|item| changes.contains(&item.action))
     }
 }
 
-/// What only somebody with parsers knows of a declared schema.
+/// Results of parsing a declared schema, supplied by the caller because the catalog has no schema
+/// parsers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchemaFacts {
-    /// Of the canonical form.
+    /// Hash of the schema's canonical form.
     pub fingerprint: String,
-    /// What its references stand for.
+    /// The version of each subject that the schema references.
     pub references: BTreeMap<SubjectName, u32>,
     /// The revision of the subject that compatibility was checked against.
     pub expects: u64,
-    /// Some version, not always the latest, means the same.
+    /// Whether an equivalent version, not necessarily the latest, is already registered.
     pub is_known: bool,
 }
 
-/// Finds out about a declared schema, or says why it cannot be registered.
+/// Callback that parses a declared schema and checks its compatibility, or fails if it cannot be
+/// registered.
 pub type AskSchema<'a> = dyn FnMut(
         &Catalog,
         &SubjectName,
@@ -207,8 +207,8 @@ pub type AskSchema<'a> = dyn FnMut(
     ) -> Result<SchemaFacts, Fault>
     + 'a;
 
-/// Objects of which the plan must know whether they have data or clients: those that may be pruned,
-/// and subscriptions that are to get another type.
+/// Returns the objects that the caller must check for data or clients before planning: those to
+/// prune or replace, and subscriptions whose type changes.
 pub fn candidates(catalog: &Catalog, manifest: &Manifest, options: &Options) -> Vec<ObjectKey> {
     let retyped = manifest.objects.iter().filter(|declared| {
         let is_subscription = matches!(declared.key, ObjectKey::Subscription(..));
@@ -222,7 +222,7 @@ pub fn candidates(catalog: &Catalog, manifest: &Manifest, options: &Options) -> 
     found
 }
 
-/// What the owner declared before and declares no longer, in the order of removal.
+/// Returns the objects that the owner applied earlier and no longer declares, in deletion order.
 fn undeclared(catalog: &Catalog, manifest: &Manifest) -> Vec<ObjectKey> {
     let declared: BTreeSet<&ObjectKey> = manifest.objects.iter().map(|known| &known.key).collect();
     let Some(applied) = catalog.applied_by(&manifest.owner) else { return Vec::new() };
@@ -232,7 +232,8 @@ fn undeclared(catalog: &Catalog, manifest: &Manifest) -> Vec<ObjectKey> {
     gone
 }
 
-/// Plans. `busy` has those of the [`candidates`] that have data or clients, and says which.
+/// Computes the plan for `manifest`. `busy` maps each of the [`candidates`] that has data or
+/// clients to a description of that use.
 pub fn plan(
     catalog: &Catalog,
     manifest: &Manifest,

@@ -1,7 +1,7 @@
-//! YAML, and JSON as a part of it, into trees of nodes.
+//! Parses YAML, including JSON, into node trees.
 //!
-//! Reading takes bounded memory whatever the text is: aliases, which can multiply, are refused, and
-//! nesting, entries, values and the parser's lookahead each have a limit.
+//! Memory use is bounded: manifests may not use aliases, and nesting, entries, values and parser
+//! lookahead are limited.
 
 use super::Problem;
 use super::declare::OBJECTS_MAX;
@@ -11,21 +11,20 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Deepest nesting.
+/// Maximum nesting depth of a YAML document.
 const DEPTH_MAX: usize = 32;
 /// Bytes that anchors and aliases of a settings file may copy.
 const COPIED_BYTES_MAX: usize = 1 << 20;
-/// Keys and values in all files of a manifest.
+/// Maximum number of keys and values across all files of a manifest.
 pub(super) const NODES_MAX: usize = 1_000_000;
 /// Punctuation characters that the parser may read before it yields the next value. It buffers all
 /// tokens of a `[...]` or `{...}` that could turn out to be a key, at about 100 bytes each.
 const LOOKAHEAD_MAX: usize = 400_000;
 
-/// The documents of a file.
+/// Parses the YAML documents of a manifest file.
 ///
 /// # Errors
-/// [`Problem`] with the line, for text that is not YAML, for what manifests do not use of it, and
-/// for text beyond a limit.
+/// A [`Problem`] with the line number for invalid YAML, aliases, tags or an exceeded limit.
 pub fn read(file: &str, text: &str) -> Result<Vec<Node>, Problem> {
     let Documents { nodes, cut_short } = read_within(file, text, &mut { NODES_MAX })?;
     cut_short.map_or(Ok(nodes), Err)
@@ -125,7 +124,7 @@ struct Reader<'a, I: Iterator<Item = char> + 'a> {
     parser: Parser<'a, BufferedInput<I>>,
     file: Arc<str>,
     lookahead: &'a Cell<usize>,
-    /// Where the last event ended.
+    /// Line on which the last parser event ended.
     line: usize,
     nodes_left: &'a mut usize,
     /// `None` where aliases and tags are refused.
@@ -164,7 +163,7 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
         }
     }
 
-    /// Returns whether reading goes on in a list or map that has `entries` so far.
+    /// Returns whether another entry may be read into a list or map that has `entries` so far.
     fn has_room(&mut self, line: usize, entries: usize) -> bool {
         if entries > OBJECTS_MAX && self.cut_short.is_none() {
             let why = format!("a list or map has more than {OBJECTS_MAX} entries; split it");

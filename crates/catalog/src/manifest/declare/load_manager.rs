@@ -1,6 +1,5 @@
-//! The key `load_manager`, as the official product has it.
-//!
-//! Law: what a manifest leaves out there is as its profile has it.
+//! Parses the `load_manager` key, in the format of the upstream Danube project. Omitted settings
+//! take the profile's defaults.
 
 use super::parser::{Keys, Parser};
 use super::word;
@@ -46,7 +45,7 @@ impl<'a> Parser<'a> {
     fn rebalancing(&mut self, keys: &Keys<'a>) -> LoadManager {
         let profile = self.take(keys, "aggressiveness", |text| one_of(text, &PROFILES));
         let age: Option<u64> = self.take(keys, "min_topic_age_seconds", number);
-        // What is no word is no name either, and is refused as that.
+        // A non-scalar entry becomes an empty name, which validation rejects.
         let blacklist =
             self.list(keys, "blacklist_topics").iter().map(|it| word(it).unwrap_or_default());
         LoadManager {

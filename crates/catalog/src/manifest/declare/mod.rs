@@ -1,6 +1,6 @@
-//! Trees into declared objects: every key known, every word understood, nothing twice.
+//! Parses YAML trees into declared objects, rejecting unknown keys, invalid values and duplicates.
 //!
-//! The first [`PROBLEMS_MAX`] problems are reported at once, each with its place and its entry.
+//! Up to [`PROBLEMS_MAX`] problems are reported together, each with its file, line and entry.
 
 mod load_manager;
 mod official;
@@ -27,63 +27,62 @@ use danube_core::schema::{Compatibility, SchemaType, SubjectName};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The only version of the format so far.
+/// The only supported manifest `apiVersion`.
 const API_VERSION: &str = "danube/v1";
-/// The owner of manifests that name none.
+/// Owner name for manifests that do not set one.
 const DEFAULT_OWNER: &str = "apply";
-/// Objects of one manifest.
+/// Maximum number of objects in a manifest.
 pub(super) const OBJECTS_MAX: usize = 50_000;
-/// Bytes of all files of one manifest.
+/// Maximum total size of a manifest's files, in bytes.
 pub const MANIFEST_LEN_MAX: usize = 12 << 20;
-/// Bytes of the definitions that its schemas take from files, each use counted.
+/// Maximum total bytes of schema definitions loaded from files, counting each reference.
 const FILE_DEFINITIONS_LEN_MAX: usize = 64 << 20;
-/// Problems of one manifest that are reported.
+/// Maximum number of problems reported for a manifest.
 pub const PROBLEMS_MAX: usize = 100;
 
-/// What a manifest declares.
+/// A parsed manifest: the desired state of a set of catalog objects.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Manifest {
-    /// Whose it is.
+    /// Owner name, which scopes pruning and drift detection.
     pub owner: String,
-    /// The objects, in the order in which they are made.
+    /// The declared objects, in creation order.
     pub objects: Vec<Declared>,
 }
 
-/// One declared object.
+/// The desired state of one object in a manifest.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Declared {
-    /// Which.
     pub key: ObjectKey,
-    /// Where it is declared.
+    /// File and line of the declaration.
     pub at: Mark,
-    /// What is declared of it, in the names of [`super::fields`].
+    /// The declared values, keyed by the field names of [`super::fields`].
     pub fields: Fields,
-    /// Where a new subscription starts.
+    /// Start position, used only if the subscription is created.
     pub start: Option<Position>,
-    /// Whether a dead-letter topic that a topic names is made when it does not exist.
+    /// Whether to create the named dead-letter topic if it is missing.
     pub makes_dead_letters: bool,
-    /// Whether a topic's persistence is said as `cloud_tiered`, which [the catalog has a say in](crate::Catalog::of_storage_mode).
+    /// Whether the topic declares `storage_mode: cloud_tiered`, which [the catalog
+    /// resolves](crate::Catalog::of_storage_mode) to a persistence level.
     pub is_cloud_tiered: bool,
-    /// What a schema says.
+    /// The definition, if the object is a schema.
     pub schema: Option<SchemaSource>,
-    /// Where the log is stored, with all that opens it.
+    /// Remote storage configuration, including credentials.
     pub storage: Option<ConfigureStorage>,
-    /// A write buffer that is on, with all that opens it.
+    /// Configuration of an enabled write buffer, including credentials.
     pub write_buffer: Option<Box<WriteBuffer>>,
-    /// All that is set for the load manager.
+    /// The settings, if the object is the load manager.
     pub load_manager: Option<Box<LoadManager>>,
 }
 
 /// The definition of a declared schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchemaSource {
-    /// Its language.
+    /// Schema language, such as Avro or Protobuf.
     pub schema_type: SchemaType,
-    /// The definition.
     pub definition: String,
-    /// For people.
+    /// Free-form description of the schema.
     pub description: String,
-    /// For people and programs.
+    /// Free-form tags for the schema version.
     pub tags: Vec<String>,
 }
 
@@ -128,8 +127,8 @@ impl Manifest {
         Err(problems)
     }
 
-    /// Parses documents. Definitions that are in files of their own are in `files`, by the name
-    /// that the manifest has for them.
+    /// Parses YAML documents into a manifest. `files` maps each file name that a schema references
+    /// to its contents.
     ///
     /// # Errors
     /// The first [`PROBLEMS_MAX`] problems.
@@ -159,7 +158,7 @@ impl Manifest {
         let mut objects = parser.objects;
         // Stable: within a kind the order stays as written.
         objects.sort_by_key(|declared| match declared.key {
-            // First, so that topics can promise something of them.
+            // Storage comes first, because topic persistence depends on it.
             ObjectKey::Storage | ObjectKey::LoadManager | ObjectKey::Namespace(_) => 0,
             ObjectKey::WriteBuffer => 1,
             ObjectKey::Schema(_) => 2,
@@ -172,13 +171,14 @@ impl Manifest {
         Ok(Manifest { owner, objects })
     }
 
-    /// Whether the documents say who may do what, as far as they can be read.
+    /// Returns whether the documents have a `roles` or `bindings` key.
     pub fn gives_rights(documents: &[Node]) -> bool {
         let mut keys = documents.iter().filter_map(pairs).flatten();
         keys.any(|(key, _)| matches!(word(key), Some("roles" | "bindings")))
     }
 
-    /// The files that definitions are in, as far as the documents can be read.
+    /// Returns the schema definition files that the documents reference, ignoring malformed
+    /// entries.
     pub fn files(documents: &[Node]) -> Vec<String> {
         let maps = documents.iter().filter_map(pairs);
         let schemas = maps.flatten().filter(|(key, _)| word(key) == Some("schemas"));
@@ -325,7 +325,7 @@ impl<'a> Parser<'a> {
         let files = self.files;
         let file = self.take(&keys, "file", |name| {
             let missing =
-                || Fault::invalid(format!("file `{}` was not sent along", name.escape_debug()));
+                || Fault::invalid(format!("file `{}` was not included in the request", name.escape_debug()));
             files.get(name).ok_or_else(missing)
         });
         // Many entries can name the same file, and each gets a copy.

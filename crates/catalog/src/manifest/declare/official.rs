@@ -1,6 +1,5 @@
-//! Keys that the existing product's manifests have beside ours: what each means here.
-//!
-//! Law: from here on a manifest has one language. What is said in both names both lines.
+//! Parses the manifest keys of the upstream Danube project into their native equivalents. Declaring
+//! a setting under both names is an error.
 
 use super::parser::{Keys, Parser};
 use super::words::boolean;
@@ -11,34 +10,34 @@ use danube_core::intent::{Delivery, Persistence};
 use danube_core::schema::SubjectName;
 use std::collections::BTreeMap;
 
-/// Where the log is stored beside the brokers' own disks: one of them.
+/// Top-level keys that configure remote storage; a manifest may use one.
 pub(super) const STORAGE: [&str; 2] = ["shared_fs", "object_store"];
 
-/// Keys of a topic; `intent` and `partitions` are the same in both languages.
+/// Upstream topic keys. `intent` and `partitions` are the same in both formats.
 pub(super) const TOPIC: [&str; 3] = ["dispatch_strategy", "schema_subject", "storage_mode"];
 
 impl<'a> Parser<'a> {
-    /// How a topic delivers, under either name.
+    /// Parses a topic's `delivery`, or its alias `dispatch_strategy`.
     pub(super) fn delivery(&mut self, keys: &Keys<'a>) -> Option<Delivery> {
         self.once(keys, "delivery", "dispatch_strategy");
         let own = self.take(keys, "delivery", Delivery::parse);
         own.or_else(|| self.take(keys, "dispatch_strategy", Delivery::parse))
     }
 
-    /// The subject of a topic's schema where nothing else is said of that schema.
+    /// Parses `schema_subject`, the shorthand for a `schema` with only a subject.
     pub(super) fn schema_subject(&mut self, keys: &Keys<'a>) -> Option<SubjectName> {
         self.once(keys, "schema", "schema_subject");
         self.take(keys, "schema_subject", SubjectName::parse)
     }
 
-    /// Where a topic's messages are kept, under either name.
+    /// Parses a topic's `persistence`, or its alias `storage_mode`.
     pub(super) fn persistence(&mut self, keys: &Keys<'a>) -> Option<Persistence> {
         self.once(keys, "persistence", "storage_mode");
         let own = self.take(keys, "persistence", Persistence::parse);
         own.or_else(|| self.take(keys, "storage_mode", Persistence::of_storage_mode))
     }
 
-    /// Where the log is stored.
+    /// Parses the remote storage keys `shared_fs` and `object_store`.
     pub(super) fn storage(&mut self, keys: &Keys<'a>) {
         for (name, mode) in
             STORAGE.into_iter().zip([StorageMode::SharedFs, StorageMode::ObjectStore])
@@ -76,13 +75,13 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Refuses one thing under two names.
+    /// Reports a problem if both a key and its upstream alias are present.
     fn once(&mut self, keys: &Keys<'a>, own: &str, official: &str) {
         if let (Some((first, _)), Some((second, _))) =
             (keys.pairs.get(own), keys.pairs.get(official))
         {
             let line = first.at.line;
-            let why = format!("`{official}` says what `{own}` says in line {line}; leave one out");
+            let why = format!("`{official}` duplicates `{own}` in line {line}; leave one out");
             self.wrong(&second.at, &keys.entry, why);
         }
     }

@@ -1,4 +1,4 @@
-//! What all entries of a manifest are read with: known keys, each once, and words that are understood.
+//! Shared helpers for reading manifest maps, lists and scalars.
 //!
 //! Parsing continues after an error, so that up to [`PROBLEMS_MAX`] are reported at once.
 
@@ -12,23 +12,23 @@ use danube_core::text::excerpt;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Bytes of the entry and of the reason of one problem; both quote the manifest.
+/// Maximum bytes of a problem's entry name and message, which both quote the manifest.
 const PROBLEM_LEN_MAX: usize = 2_048;
 
-/// One level of a map while it is read: its keys, and the entry it belongs to.
+/// The key-value pairs of one YAML map, with the entry name used in error messages.
 pub(super) struct Keys<'a> {
     pub(super) at: &'a Mark,
     pub(super) entry: String,
     pub(super) pairs: BTreeMap<&'a str, (&'a Node, &'a Node)>,
 }
 
-/// A manifest while it is read.
+/// State accumulated while parsing a manifest.
 pub(super) struct Parser<'a> {
     pub(super) files: &'a BTreeMap<String, String>,
     pub(super) problems: Vec<Problem>,
     pub(super) objects: Vec<Declared>,
     pub(super) owner: Option<String>,
-    /// Bytes of the definitions that were taken from files.
+    /// Total bytes of schema definitions loaded from files so far.
     pub(super) definitions_len: usize,
 }
 
@@ -57,7 +57,8 @@ impl<'a> Parser<'a> {
         self.problems.len() >= PROBLEMS_MAX || self.objects.len() > OBJECTS_MAX
     }
 
-    /// The keys of a map, each once and each known.
+    /// Reads a map, reporting duplicate keys and keys not in `known`. An empty `known` allows any
+    /// key.
     pub(super) fn keys(&mut self, node: &'a Node, entry: &str, known: &[&str]) -> Option<Keys<'a>> {
         if self.has_stopped() {
             return None;
@@ -67,7 +68,7 @@ impl<'a> Parser<'a> {
                 &node.at,
                 entry,
                 format!(
-                    "here is {}, where keys are wanted: {}",
+                    "found {}, expected a map with keys: {}",
                     node.value.kind(),
                     known.join(", ")
                 ),
@@ -115,14 +116,15 @@ impl<'a> Parser<'a> {
             None | Some((_, NodeValue::Null)) => &[],
             Some((_, NodeValue::List(nodes))) => nodes,
             Some((node, other)) => {
-                let why = format!("`{name}` is {}, where a list is wanted", other.kind());
+                let why = format!("`{name}` is {}; expected a list", other.kind());
                 self.wrong(&node.at, &keys.entry, why);
                 &[]
             }
         }
     }
 
-    /// A word under `name`, understood by `parse`.
+    /// Parses the optional scalar at key `name`. Reports a problem and returns `None` if it is
+    /// invalid.
     pub(super) fn take<T>(
         &mut self,
         keys: &Keys<'a>,
@@ -140,7 +142,7 @@ impl<'a> Parser<'a> {
                 }
             },
             other => {
-                let why = format!("`{name}` is {}, where a word is wanted", other.kind());
+                let why = format!("`{name}` is {}; expected a single value", other.kind());
                 self.wrong(&node.at, &keys.entry, why);
                 None
             }
@@ -158,7 +160,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// The name of an entry; without one, nothing else of it is read.
+    /// Parses the required scalar at key `name`, reporting a problem if the key is missing.
     pub(super) fn name<T: ToString>(
         &mut self,
         keys: &Keys<'a>,

@@ -1,4 +1,4 @@
-//! Roles and bindings.
+//! Parses the roles and bindings of a manifest.
 
 use super::parser::{Keys, Parser};
 use super::word;
@@ -47,7 +47,7 @@ impl<'a> Parser<'a> {
         self.list(keys, name).iter().filter_map(word).map(str::to_owned).collect()
     }
 
-    /// What was understood; else it is noted what is wrong.
+    /// Returns the parsed value, or reports the error as a manifest problem.
     fn read<T>(&mut self, keys: &Keys<'a>, read: Result<T, Fault>) -> Option<T> {
         read.map_err(|fault| self.wrong(keys.at, &keys.entry, fault.message)).ok()
     }

@@ -1,4 +1,4 @@
-//! The keys `queue` and `schedules` of a topic.
+//! Parses a topic's `queue` and `schedules` keys.
 
 use super::parser::{Keys, Parser};
 use crate::manifest::node::Node;

@@ -1,4 +1,4 @@
-//! Topics and their subscriptions, and templates of topics, as a manifest declares them.
+//! Parses the topics, subscriptions and templates of a manifest.
 
 use super::official;
 use super::parser::{Keys, Parser};
@@ -59,7 +59,7 @@ impl<'a> Parser<'a> {
         keys.entry = format!("template `{pattern}`");
         let (mut fields, makes_dead_letters) = self.settings(&keys);
         let idle = self.take(&keys, "expires_after_idle", |text| match duration_ms(text)? {
-            0 => Err(Fault::invalid("topics stay for ever where it is left out; leave it out")),
+            0 => Err(Fault::invalid("must be greater than 0; omit it for topics that never expire")),
             ms => Ok(ms),
         });
         self.put(&mut fields, "expires_after_idle_ms", idle);
@@ -67,7 +67,8 @@ impl<'a> Parser<'a> {
         declared.makes_dead_letters = makes_dead_letters;
     }
 
-    /// What topics and templates have in common, and whether dead-letter topics are made along.
+    /// Parses the settings shared by topics and templates. Also returns whether to create a missing
+    /// dead-letter topic.
     fn settings(&mut self, keys: &Keys<'a>) -> (Fields, bool) {
         let mut fields = Fields::new();
         let intent = self.take(keys, "intent", Intent::parse);
@@ -106,7 +107,8 @@ impl<'a> Parser<'a> {
         self.put(fields, "retention.bytes", bytes);
     }
 
-    /// `dlq: NAME`, or its topic and whether it is made when it does not exist.
+    /// Parses `dlq`, given as a name or a map. Returns whether to create the topic if it is
+    /// missing.
     fn dead_letters(&mut self, keys: &Keys<'a>, fields: &mut Fields) -> bool {
         let Some((_, node)) = keys.pairs.get("dlq") else { return true };
         let (target, create) = match &node.value {

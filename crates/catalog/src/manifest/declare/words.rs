@@ -1,9 +1,9 @@
-//! Words of manifests that are understood in one way, and the known word next to an unknown one.
+//! Parsers for manifest scalars, and suggestions for misspelled keys.
 
 use danube_core::fault::Fault;
 use danube_core::name::TopicName;
 
-/// `/namespace/topic`, or `topic` in the namespace `default`; a base name.
+/// Parses `/namespace/topic`, or a bare name in the `default` namespace. Rejects partition names.
 pub(super) fn topic_name(text: &str) -> Result<TopicName, Fault> {
     let whole = match (text.starts_with('/'), text.contains('/')) {
         (true, _) => text.to_owned(),
@@ -21,7 +21,7 @@ pub(super) fn topic_name(text: &str) -> Result<TopicName, Fault> {
 
 pub(super) fn number<T: std::str::FromStr>(text: &str) -> Result<T, Fault> {
     let wrong =
-        || Fault::invalid(format!("`{}` is not a number from 0 up that fits", text.escape_debug()));
+        || Fault::invalid(format!("`{}` is not a number, is negative, or is too large", text.escape_debug()));
     text.replace('_', "").parse().map_err(|_| wrong())
 }
 
@@ -41,13 +41,13 @@ pub(super) fn one_of(text: &str, choices: &[&'static str]) -> Result<&'static st
     })
 }
 
-/// The known key that is at most two letters away.
+/// Returns the closest known key within an edit distance of two.
 pub(super) fn nearest<'k>(name: &str, known: &[&'k str]) -> Option<&'k str> {
     let near = known.iter().map(|key| (distance(name, key), *key));
     near.filter(|(distance, key)| *distance <= 2 && *distance < key.len()).min().map(|(_, key)| key)
 }
 
-/// Letters to insert, remove or replace (Levenshtein).
+/// Returns the Levenshtein distance between the first 64 characters of each string.
 fn distance(left: &str, right: &str) -> usize {
     let right: Vec<char> = right.chars().take(64).collect();
     let mut row: Vec<usize> = (0..=right.len()).collect();

@@ -1,6 +1,5 @@
-//! The key `write_buffer`, as the official product has it.
-//!
-//! Law: what a manifest leaves out there is as its profile has it.
+//! Parses the `write_buffer` key, in the format of the upstream Danube project. Omitted settings
+//! take the profile's defaults.
 
 use super::parser::{Keys, Parser};
 use super::word;
@@ -17,7 +16,7 @@ const KEYS: [&str; 7] = [
     "wait_replicas",
     "wait_timeout_ms",
     "on_wait_timeout",
-    // Means nothing here: a buffer keeps what the shared store lacks, however many files that is.
+    // Accepted and ignored: the buffer keeps everything not yet in remote storage.
     "max_cached_closed_segments",
 ];
 
@@ -35,7 +34,7 @@ impl<'a> Parser<'a> {
     }
 
     fn buffer(&mut self, keys: &Keys<'a>) -> Result<WriteBuffer, Fault> {
-        // What is no word is no address either, and is refused as that.
+        // A non-scalar entry becomes an empty address, which validation rejects.
         let endpoints = self.list(keys, "endpoints").iter().map(|it| word(it).unwrap_or_default());
         let profile = self.take(keys, "profile", |text| one_of(text, &["ha", "dev"]));
         let of = WriteBuffer::of_profile(endpoints.map(str::to_owned).collect(), profile)?;

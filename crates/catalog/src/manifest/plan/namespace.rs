@@ -1,4 +1,4 @@
-//! What makes a namespace what a manifest declares of it, and limits wherever they are declared.
+//! Plans namespace changes, and limit changes for namespaces and topics.
 
 use super::planner::{Difference, Work};
 use super::topic::as_u32;
@@ -8,7 +8,7 @@ use crate::settings::{Limit, Limits};
 use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 
-/// The limits among the changes: those that are set, and those that no longer are.
+/// Returns the limits to set and the limits to clear.
 pub(super) fn limits(difference: &Difference<'_>) -> (Limits, Vec<Limit>) {
     let mut set = Limits::default();
     let mut clear = Vec::new();

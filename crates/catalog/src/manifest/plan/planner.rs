@@ -1,6 +1,6 @@
-//! One object after another, each planned on a copy of the catalog that has had all earlier steps.
+//! Plans objects one by one against a scratch copy of the catalog.
 //!
-//! Law: a step is in the plan only after the copy has taken it.
+//! Invariant: a step enters the plan only after it has succeeded on the copy.
 
 use super::{
     Action, AskSchema, FieldChange, Item, Options, SchemaFacts, namespace, reclaim, schema,
@@ -30,19 +30,19 @@ pub(super) struct Planner<'a> {
     busy: &'a BTreeMap<ObjectKey, String>,
 }
 
-/// What is to be done to an object that can become what is declared.
+/// The catalog changes and warnings planned for one object.
 #[derive(Default)]
 pub(super) struct Work {
     pub(super) changes: Vec<Change>,
     pub(super) warnings: Vec<String>,
 }
 
-/// What differs between an object and what is declared of it.
+/// The difference between an object's current and declared state.
 pub(super) struct Difference<'a> {
     pub(super) declared: &'a Declared,
-    /// What it is; `None` when it does not exist.
+    /// Current field values; `None` if the object does not exist.
     pub(super) live: Option<Fields>,
-    /// What is wanted, schemas with their fingerprint.
+    /// Desired field values, including the fingerprint for a schema.
     pub(super) wanted: Fields,
     pub(super) changes: Vec<FieldChange>,
 }
@@ -52,7 +52,7 @@ impl Difference<'_> {
         self.changes.iter().any(|change| change.field.starts_with(prefix))
     }
 
-    /// What a field becomes; `None` when it is not set any more.
+    /// Returns a changed field's new value; `None` if it is unchanged or cleared.
     pub(super) fn becomes(&self, field: &str) -> Option<&Value> {
         self.changes.iter().find(|change| change.field == field)?.new.as_ref()
     }
@@ -158,7 +158,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// What makes an object what is declared of it; a refusal when it cannot become that.
+    /// Returns the changes that bring an object to its declared state, or an error if that is
+    /// impossible.
     fn changes(
         &self,
         difference: &Difference<'_>,
@@ -187,7 +188,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Another topic of the same name, in the place of one that cannot become what is declared.
+    /// Plans deleting and recreating a topic that cannot be updated in place.
     fn replacement(&self, name: &TopicName, difference: &Difference<'_>) -> Result<Work, Fault> {
         let declared = difference.declared;
         if let (Some(why), false) = (self.busy.get(&declared.key), self.options.force) {
@@ -203,8 +204,8 @@ impl<'a> Planner<'a> {
         Ok(work)
     }
 
-    /// What the subscriptions of a topic inherited from its old intent, `before`, they get from the
-    /// new one; what somebody set or the manifest declares stays.
+    /// Plans updating the policy values that a topic's subscriptions inherited from its old intent
+    /// in `before`. Values set by an operator or the manifest are kept.
     pub(super) fn inherit(
         &mut self,
         before: &Catalog,
@@ -232,7 +233,7 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let set = subscription::with(&self.scratch, name, &subscription, &changes);
-            // What an earlier step of this plan writes down must not be written over.
+            // Preserve the applied record that an earlier step of this plan writes.
             let applied = || self.scratch.applied_by(self.owner)?.get(&key);
             let record = declared.map(|declared| &declared.fields);
             let record = record.or_else(|| Some(&applied()?.fields)).cloned();
@@ -257,7 +258,7 @@ impl<'a> Planner<'a> {
         items
     }
 
-    /// Takes the changes of a step on the copy, as the catalog will.
+    /// Applies a step's changes atomically to the scratch catalog.
     fn rehearse(&mut self, step: &ApplyStep) -> Result<(), Fault> {
         let mut next = self.scratch.clone();
         for change in &step.changes {
@@ -306,7 +307,8 @@ impl<'a> Planner<'a> {
         Item { action, object: key, at: None, fields: Vec::new(), why, warnings, step, start: None }
     }
 
-    /// That a topic has subscriptions which the plan leaves to it.
+    /// Describes a topic's remaining subscriptions, which block pruning it. Returns `None` if there
+    /// are none.
     fn subscribed(&self, key: &ObjectKey) -> Option<String> {
         let ObjectKey::Topic(name) = key else { return None };
         let names = first(&self.scratch, name)?.subscriptions.keys();
@@ -319,7 +321,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// What differs, counting what was declared before and is no longer.
+/// Compares current and desired fields. Fields that were declared `before` and are now absent count
+/// as cleared.
 fn differences<'a>(
     declared: &'a Declared,
     live: Option<Fields>,
@@ -331,7 +334,7 @@ fn differences<'a>(
     let mut changes = Vec::new();
     for (field, new) in &wanted {
         let old = now.get(field);
-        // A plain topic's 0 partitions are not worth a word.
+        // Do not report `partitions: 0` for a new plain topic.
         let is_default = live.is_none() && field == "partitions" && new == 0;
         if old != Some(new) && !is_default {
             let field = field.clone();
@@ -346,7 +349,7 @@ fn differences<'a>(
     Difference { declared, live, wanted, changes }
 }
 
-/// What has the log stored where a manifest declares it.
+/// Plans a change to the remote storage configuration.
 fn storage(difference: &Difference<'_>, options: &Options) -> Work {
     let mut work = Work::default();
     if let Some(declared) = difference.declared.storage.clone()
@@ -358,7 +361,7 @@ fn storage(difference: &Difference<'_>, options: &Options) -> Work {
     work
 }
 
-/// What turns a write buffer on or off as a manifest declares it.
+/// Plans enabling, reconfiguring or disabling the write buffer.
 fn write_buffer(difference: &Difference<'_>) -> Work {
     let mut work = Work::default();
     let buffer = difference.declared.write_buffer.as_deref().cloned();
@@ -371,7 +374,7 @@ fn write_buffer(difference: &Difference<'_>) -> Work {
     work
 }
 
-/// What has the load manager work as a manifest declares it.
+/// Plans a change to the load manager settings.
 fn load_manager(difference: &Difference<'_>) -> Work {
     let set = difference.declared.load_manager.clone().filter(|_| !difference.changes.is_empty());
     let changes = set.map(|set| ConfigureLoadManager { set: *set }.into());

@@ -1,4 +1,4 @@
-//! Declared fields that have the declared value and must be set again all the same.
+//! Finds fields that already have the declared value but must be set again.
 
 use super::FieldChange;
 use super::planner::Difference;

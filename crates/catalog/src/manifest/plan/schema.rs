@@ -1,4 +1,4 @@
-//! What makes a schema subject what a manifest declares of it.
+//! Plans changes to schema subjects.
 
 use super::SchemaFacts;
 use super::planner::{Difference, Work};
@@ -8,7 +8,7 @@ use danube_core::fault::Fault;
 use danube_core::schema::{Compatibility, SubjectName};
 use serde_json::Value;
 
-/// The compatibility that is declared.
+/// Returns the compatibility mode that the manifest declares, if any.
 pub(super) fn declared_mode(declared: &Declared) -> Option<Compatibility> {
     declared.fields.get("compatibility").and_then(Value::as_str)?.parse().ok()
 }

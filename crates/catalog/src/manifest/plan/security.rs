@@ -1,6 +1,5 @@
-//! What makes a role or a binding what a manifest declares of it.
-//!
-//! Law: both are set as a whole, and the catalog refuses what would leave nobody to manage the cluster.
+//! Plans changes to roles and bindings, which are replaced as a whole. The catalog rejects changes
+//! that would remove the last administrator.
 
 use super::planner::{Difference, Work};
 use super::topic::text;

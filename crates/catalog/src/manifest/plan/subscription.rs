@@ -1,4 +1,4 @@
-//! What makes a subscription what a manifest declares of it.
+//! Plans changes to subscriptions.
 
 use super::FieldChange;
 use super::planner::{Difference, Work};
@@ -61,8 +61,8 @@ pub(super) fn work(
     Ok(work)
 }
 
-/// By subscription of `topic` whose policy no person has set: its policy with what it inherited in the
-/// catalog `before` replaced by what it inherits in `after`.
+/// Returns each subscription's failure policy with the values inherited in `before` replaced by
+/// those inherited in `after`. Skips policies set by an operator.
 pub(super) fn inherit(
     before: &Catalog,
     after: &Catalog,
@@ -97,7 +97,8 @@ fn document(policy: &FailurePolicy) -> serde_json::Map<String, Value> {
     }
 }
 
-/// The policy of a subscription with some fields changed; `None` where it has none.
+/// Returns a change that applies `changes` to a subscription's failure policy; `None` if it has no
+/// policy.
 pub(super) fn with(
     catalog: &Catalog,
     topic: &TopicName,
@@ -114,7 +115,8 @@ pub(super) fn with(
     Some(SetFailurePolicy { topic, subscription, policy, by_hand: false }.into())
 }
 
-/// The whole policy: what is declared, over what it has or inherits.
+/// Builds the full failure policy by overlaying the declared fields on the current or inherited
+/// one.
 fn policy(
     catalog: &Catalog,
     topic: &TopicName,

@@ -1,4 +1,4 @@
-//! What makes a template what a manifest declares of it.
+//! Plans changes to topic templates.
 
 use super::planner::{Difference, Work};
 use super::topic::{check_dead_letters, overrides, text};
@@ -20,7 +20,7 @@ pub(super) fn work(
     if difference.live.is_some() && difference.changes.is_empty() {
         return Ok(work);
     }
-    // It is set as a whole.
+    // A template is replaced as a whole, so merge the changes into its current fields.
     let mut fields = difference.live.clone().unwrap_or_default();
     for change in &difference.changes {
         match &change.new {

@@ -1,4 +1,4 @@
-//! What makes a topic what a manifest declares of it.
+//! Plans changes to topics.
 
 use super::Options;
 use super::namespace::limits;
@@ -50,7 +50,7 @@ pub(super) fn check_dead_letters(
     }
 }
 
-/// Where its dead letters are to go from now on.
+/// Returns the topic's new dead-letter topic, if the manifest changes it.
 fn dead_letters(difference: &Difference<'_>) -> Result<Option<TopicName>, Fault> {
     text(difference.becomes("dlq.topic")).map(TopicName::parse).transpose()
 }
@@ -143,7 +143,7 @@ fn update(
     Ok(())
 }
 
-/// The fields that are set beside an intent, as the catalog has them.
+/// Converts manifest fields to a topic's setting overrides.
 pub(super) fn overrides(fields: &Fields) -> Result<TopicOverrides, Fault> {
     let word = |field: &str| text(fields.get(field));
     let number = |field: &str| fields.get(field).and_then(Value::as_u64);
@@ -162,7 +162,7 @@ pub(super) fn overrides(fields: &Fields) -> Result<TopicOverrides, Fault> {
     })
 }
 
-/// The fields that begin with `prefix`, by the rest of their names.
+/// Returns the fields that start with `prefix`, keyed by the rest of their names.
 fn group<T: DeserializeOwned>(fields: &Fields, prefix: &str) -> BTreeMap<String, T> {
     let member = |(field, value): (&String, &Value)| {
         Some((field.strip_prefix(prefix)?.to_owned(), T::deserialize(value).ok()?))
@@ -176,7 +176,7 @@ fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> 
         changes.clone().filter_map(|change| Some((change.field.clone(), change.new.clone()?)));
     let mut set = overrides(&now.collect())?;
     if difference.live.is_none() {
-        // It is made with that.
+        // `CreateTopic` already sets the dead-letter topic.
         set.dead_letter_topic = None;
     }
     let (_, cleared) = limits(difference);
