@@ -309,7 +309,7 @@ class Cluster(unittest.TestCase):
         self.danube(" ".join(once["command"]))
         self.danube("ctl topics create /default/jobs --intent task_queue --endpoint http://localhost:6651")
         self.danube("produce -t /default/jobs -m job -s http://localhost:6651")
-        self.until("ctl cluster status --endpoint http://localhost:6651", "Every topic goes on elsewhere")
+        self.until("ctl cluster status --endpoint http://localhost:6651", "Every topic fails over")
         self.assertIn("/default/jobs", self.danube(f"ctl topics list --endpoint http://{min(services)}:50051"))
 
 

@@ -110,7 +110,7 @@ class Unit(Case):
         broker = self.spawn(0, self.sandbox(writable, KILL_ON_FILTERED_CALL), "--log-level", "info,danube_meta=debug")
         self.ready(broker)
         self.create_topics(1010)
-        self.until(self.logs, "the catalog has a new snapshot")
+        self.until(self.logs, "saved a catalog snapshot")
         broker.terminate()
         self.assertEqual(broker.wait(), 0, self.logs())
 
@@ -134,7 +134,7 @@ class Unit(Case):
         self.ready(*brokers)
         self.credentials = ["--ca", self.data[0] / "tls/ca.pem", "--token-file", self.data[0] / "tls/bootstrap_admin.token"]
         self.danube(f"ctl cluster storage shared-fs --root {shared}")
-        self.until_status("Every topic goes on elsewhere")
+        self.until_status("Every topic fails over")
         self.danube("ctl topics create /default/big --intent audit_log --persistence tier")
         # Large batches take the journal's direct IO path, and fill several files.
         self.danube("produce --topic /default/big", input=40 * ("x" * 500_000 + "\n"))
@@ -163,7 +163,7 @@ class Unit(Case):
         status = self.until_status("Read-only file system")
         for expected in ["degraded", "cannot use its own folder", "ReadWritePaths"]:
             self.assertIn(expected, status)
-        self.assertNotIn("Every topic goes on elsewhere", status)
+        self.assertNotIn("Every topic fails over", status)
 
 
 class Users(Case):
@@ -196,14 +196,14 @@ class Users(Case):
         if self.is_root:
             status = self.until_status("cannot take over the topics of broker")
             self.assertIn("cannot read", status)
-            self.assertNotIn("Every topic goes on elsewhere", status)
+            self.assertNotIn("Every topic fails over", status)
         set_modes(0o555, 0o444)
         status = self.until_status("cannot create a file in")
         for expected in ["degraded", "Permission denied", "the same uid"]:
             self.assertIn(expected, status)
-        self.assertNotIn("Every topic goes on elsewhere", status)
+        self.assertNotIn("Every topic fails over", status)
         set_modes(0o777, 0o666)
-        self.assertIn("healthy", self.until_status("Every topic goes on elsewhere"))
+        self.assertIn("healthy", self.until_status("Every topic fails over"))
 
     def test_a_volume_root_of_another_user_keeps_its_mode_and_the_data_is_private(self):
         """Kubernetes mounts a volume as root's, writable by the pod's fsGroup."""

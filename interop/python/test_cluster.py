@@ -203,7 +203,7 @@ class Owners(ClusterTestCase):
         node = self.cluster.node_of(self.broker, await self.cluster.ctl("brokers", "list"))
         await self.cluster.ctl("brokers", "activate", "--broker-id", node)
         self.assertIn("would move", await self.cluster.ctl("brokers", "rebalance", "--dry-run"))
-        self.assertIn("4 topics are on their way", await self.cluster.ctl("brokers", "rebalance"))
+        self.assertIn("started moving 4 topics", await self.cluster.ctl("brokers", "rebalance"))
 
         async def until_it_has_them():
             while not re.search(rf"{node} +4\b", await self.cluster.ctl("brokers", "balance")):

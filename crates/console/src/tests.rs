@@ -224,7 +224,7 @@ async fn attack_36_hostile_text_stays_text() {
 async fn a_broker_that_is_away_is_told_in_a_sentence() {
     let answer = get(&console(Access::On), "/").await;
     assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(answer.text.contains("The broker cannot be looked over"), "{}", answer.text);
+    assert!(answer.text.contains("Failed to read the broker overview"), "{}", answer.text);
     assert!(answer.text.contains("<h1>Unavailable</h1>"), "{}", answer.text);
 }
 

@@ -348,6 +348,6 @@ mod tests {
             "topic": "/default/jobs", "subscription": "workers", "to": "80",
         });
         let error = op.read(wrong).expect_err("no position");
-        assert!(error.message.contains("is not a place in a topic"), "{error}");
+        assert!(error.message.contains("is not recognized"), "{error}");
     }
 }

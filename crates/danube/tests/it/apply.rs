@@ -86,7 +86,7 @@ fn a_manifest_is_checked_without_a_broker() {
     };
     let run = offline(&file(&home, "good.yaml", SEED));
     assert_eq!(run.code, 0, "{run:?}");
-    assert!(run.stdout.ends_with("4 entries are valid; no broker was asked\n"), "{}", run.stdout);
+    assert!(run.stdout.ends_with("4 entries are valid; no broker was contacted\n"), "{}", run.stdout);
     let run = offline(&file(&home, "wrong.yaml", "topics: [{name: t, intnet: audit_log}]"));
     assert_eq!(run.code, 2, "{run:?}");
     assert!(run.stderr.contains("did you mean `intent`?"), "{}", run.stderr);
@@ -348,5 +348,5 @@ fn a_manifest_of_5_mib_is_applied_and_one_full_of_mistakes_gets_its_first_100() 
 
     let wrong = file(&home, "wrong.yml", &format!("topics: [{}]", "a,".repeat(500_000)));
     let refused = ctl(&node, &["apply", "-f", text(&wrong)]);
-    assert!(refused.code != 0 && refused.stderr.contains("wrong in 100 places"), "{refused:?}");
+    assert!(refused.code != 0 && refused.stderr.contains("has 100 errors"), "{refused:?}");
 }

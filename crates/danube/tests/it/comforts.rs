@@ -177,7 +177,7 @@ fn who_sits_at_a_terminal_is_asked_before_something_cannot_be_undone() {
         Run::from(shell.wait_with_output().expect("ended"))
     };
     let question =
-        "topic `/default/t` will be gone, with all its messages and subscriptions. Go on? [y/N]";
+        "topic `/default/t` will be deleted, with all its messages and subscriptions. Go on? [y/N]";
     for answer in ["n\n", "\n", "of course\n"] {
         let asked = typed(&delete, answer);
         assert!(asked.code == 1 && asked.stdout.contains(question), "{asked:?}");

@@ -145,13 +145,13 @@ async fn a_blocked_key_is_found_mended_and_replayed() {
     assert!(release.contains("<h1>Done</h1>"), "{release}");
     browser.until(page, "Drained").await;
     let letters = "/topics/default/ledger-dlq/dead-letters";
-    let waiting = browser.until(letters, "1 dead letter waits").await;
+    let waiting = browser.until(letters, "1 dead letter pending").await;
     assert!(waiting.contains("Replay …") && !waiting.contains(HOSTILE), "{waiting}");
 
     let mended = "arg.topic=/default/ledger-dlq&arg.offset=0&arg.payload=mended%0D%0Aby+hand";
     let mended = block_in_place(|| browser.send("/operations/topics/replay-dlq", mended));
     assert!(mended.contains("<h1>Done</h1>"), "{mended}");
-    browser.until(letters, "None waits").await;
+    browser.until(letters, "No dead letters").await;
     let (_consumer, done) = worker.await.expect("no panic");
     assert_eq!(done, ["behind", "mended\nby hand"]);
     browser.until("/", "Nothing needs attention.").await;
@@ -183,7 +183,7 @@ fn many_topics_are_searched_sorted_and_cut_by_the_broker() {
     assert!(!last.contains("/default/t-099<") && last.contains("rel=\"prev\""), "{last}");
     let found = browser.get("/topics?search=T-05&sort=backlog").body;
     assert!(found.contains("10 topics of 120") && found.contains("/default/t-059"), "{found}");
-    assert!(browser.get("/topics?search=nothing").body.contains("No topic is called like that"));
+    assert!(browser.get("/topics?search=nothing").body.contains("No topics match"));
     assert!(browser.get("/topics?page=9").body.contains("past the end"));
     let unknown = browser.get("/topics?sort=colour");
     assert!(unknown.body.contains("topics cannot be sorted by `colour`") || unknown.status == 400);

@@ -157,11 +157,11 @@ async fn what_was_shipped_comes_back_with_all_that_belongs_to_it_and_the_old_own
         assert!(!node.stderr().contains("last moments"), "each stop has shipped all");
         // The machine that was taken for lost comes back.
         node.lose_machine(&lost.path().join("second"), &[]);
-        std::fs::rename(lost.path().join("first"), node.data_dir()).expect("it is back");
+        std::fs::rename(lost.path().join("first"), node.data_dir()).expect("has rejoined the cluster");
         node.restart();
         wait_until(&node, "it knows", |now| now["state"] == "ended");
         let why = standing(&node)["why"].to_string();
-        assert!(why.contains("is that of a broker on") && why.contains("--restore-from"), "{why}");
+        assert!(why.contains("belongs to a broker on") && why.contains("--restore-from"), "{why}");
     });
     let refused = publish(&node, "/default/jobs", "lost").await.expect_err("it is another's now");
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
@@ -194,7 +194,7 @@ async fn while_the_store_is_away_nothing_is_promised_and_nothing_is_lost() {
     let no = block_in_place(|| ctl(&node, &["cluster", "storage", "local"]));
     assert!(no.code != 0 && no.stderr.contains("/default/jobs"), "{no:?}");
     assert!(!root.exists(), "nothing is written where its volume is not mounted");
-    std::fs::rename(&away, &root).expect("it is back");
+    std::fs::rename(&away, &root).expect("has rejoined the cluster");
     block_in_place(|| wait_until_shipped(&node));
     publish(&node, "/default/jobs", "again").await.expect("all is well");
 }
@@ -277,7 +277,7 @@ async fn a_branch_outlives_its_machine_and_topics_promise_what_the_store_was_giv
     let mut node = block_in_place(Node::start);
     block_in_place(|| {
         let root = dir.path().to_str().expect("text");
-        assert!(ctl_ok(&node, &["tier", "cost"]).contains("nothing to pay"));
+        assert!(ctl_ok(&node, &["tier", "cost"]).contains("there is no cost"));
         let to = ["cluster", "storage", "shared-fs", "--root", root, "--persistence", "tier"];
         ctl_ok(&node, &to);
         ctl_ok(&node, &["topics", "create", "/default/jobs", "--intent", "task_queue"]);

@@ -184,7 +184,7 @@ fn who_publishes_to_nobody_is_told() {
         run.stderr
     };
     let told = said("/default/new");
-    assert!(told.starts_with("warning: nobody is subscribed to `/default/new`"), "{told}");
+    assert!(told.starts_with("warning: topic `/default/new` has no subscription"), "{told}");
     topics_ok(&node, &["create-subscription", "/default/new", "-s", "s"]);
     topics_ok(&node, &["create", "/default/kept", "--intent", "event_stream"]);
     for topic in ["/default/new", "/default/kept"] {

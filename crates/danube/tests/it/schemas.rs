@@ -55,7 +55,7 @@ fn the_registry_from_register_to_history() {
     let text = fine(register(&first));
     assert!(text.contains("Version: 1") && text.contains("Fingerprint: sha256:"), "{text}");
     let again = register(&first);
-    assert!(again.stderr.contains("the same as version 1"), "{again:?}");
+    assert!(again.stderr.contains("equivalent to version 1"), "{again:?}");
 
     let refused = register(&breaking);
     assert_eq!(refused.code, 1, "{refused:?}");

@@ -46,12 +46,12 @@ fn roles_and_bindings_are_made_read_and_removed() {
     let line: Vec<&str> = line.chain(check.split_whitespace()).chain(["default"]).collect();
     let no = danube(&line);
     assert_eq!((no.code, no.stdout.as_str()), (1, ""));
-    assert!(no.stderr.contains("one with a role of admin, producer would"), "{}", no.stderr);
+    assert!(no.stderr.contains("bind one of the roles admin, producer:"), "{}", no.stderr);
 
     security(&node, &format!("bindings delete b1 {at}"));
     security(&node, "roles delete support");
     assert_eq!(read("bindings list"), json!([]));
-    assert!(security(&node, "whoami").contains("asks for no token"));
+    assert!(security(&node, "whoami").contains("authentication is off"));
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_token_is_made_and_read_without_a_broker() {
     let made = tokens("create --subject my-app --ttl 24h");
     assert_eq!(made.code, 0, "{made:?}");
     let token = made.stdout.trim_end();
-    assert!(!token.contains(char::is_whitespace) && made.stderr.contains("good until"));
+    assert!(!token.contains(char::is_whitespace) && made.stderr.contains("valid until"));
 
     let read = tokens(&format!("validate --token {token}"));
     assert!(read.stdout.starts_with("service_account:my-app, until 2"), "{read:?}");
@@ -92,7 +92,7 @@ fn the_audit_log_says_who_did_what_and_that_nobody_changed_it() {
         danube(&["ctl"].into_iter().chain(at).chain(line.split_whitespace()).collect::<Vec<_>>())
     };
     let none = ctl("security audit tail");
-    assert!(none.code == 0 && none.stderr.contains("has no line yet"), "{none:?}");
+    assert!(none.code == 0 && none.stderr.contains("the audit log is empty"), "{none:?}");
     assert_eq!(ctl("topics create /default/t").code, 0);
     let tail = ctl("security audit tail");
     let line = tail.stdout.lines().last().expect("a line");
@@ -108,5 +108,5 @@ fn the_audit_log_says_who_did_what_and_that_nobody_changed_it() {
     assert!(later.code == 0 && !later.stdout.contains(seal), "{later:?}");
     let last = if seal.ends_with('0') { "1" } else { "0" };
     let other = ctl(&format!("security audit verify --seal {}{last}", &seal[..seal.len() - 1]));
-    assert!(other.code == 1 && other.stderr.contains("another one than was sealed"), "{other:?}");
+    assert!(other.code == 1 && other.stderr.contains("does not match the seal"), "{other:?}");
 }

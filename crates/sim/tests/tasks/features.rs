@@ -171,7 +171,7 @@ fn a_rate_holds_its_key_and_no_other_also_between_its_tasks() {
     queue.publish("a", "compute-cost-units=3", 2);
     queue.publish("b", "", 1);
     assert_eq!(queue.keys(9), "b");
-    assert_eq!(queue.why(), "a task of `a` waits for the rate of its key, 5.0 s more");
+    assert_eq!(queue.why(), "a task with key `a` waits for the key's rate limit, 5.0 s more");
     for (ms, keys) in [(4_999, ""), (1, "a"), (14_999, ""), (1, "a"), (20_000, "")] {
         queue.wait(ms);
         assert_eq!(queue.keys(9), keys);
@@ -258,7 +258,7 @@ fn a_parked_task_goes_on_with_the_default_when_its_time_is_up_and_a_late_answer_
     queue.tell([Event::Parked { offset, attempt: Some(attempt), park }]);
     assert_eq!(
         (queue.work(9), &*queue.why()),
-        (vec![1], "offset 0 is parked until somebody resumes it")
+        (vec![1], "offset 0 is parked until it is resumed")
     );
     queue.restart(3_600_000);
     assert_eq!(queue.tell([Event::Resumed { offset, answer: (*b"yes").into() }]), Answer::Stale);

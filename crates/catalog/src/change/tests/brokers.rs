@@ -223,7 +223,7 @@ fn a_broker_that_is_away_or_drained_gets_nothing_and_its_disk_is_waited_for() {
     if let Some(name) = waits {
         let known = catalog.topic(&topic(&name)).expect("it is there");
         let why = catalog.why_away(known, WallMs(13_000)).expect("its owner is away");
-        assert_eq!(why, "broker 7 has been away for 12 s, and its disk has the only copy");
+        assert_eq!(why, "broker 7 has been unreachable for 12 s, and its disk has the only copy");
     }
     take(&mut catalog, 7, register("b"));
     assert!(catalog.broker(NodeId(7)).is_some_and(|broker| broker.takes_topics()));

@@ -160,7 +160,7 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
         flags(&[ServerAuth])
     );
     let run = danube(&start.split(' ').collect::<Vec<_>>());
-    assert!(run.code != 0 && run.stderr.contains("not for both servers and clients"), "{run:?}");
+    assert!(run.code != 0 && run.stderr.contains("must allow both server and client authentication"), "{run:?}");
     let _node = Node::start_with(&flags(BOTH).split(' ').collect::<Vec<_>>());
 
     let ask = async |identity, says: &str| {
@@ -175,8 +175,8 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
     ask(Some(good.clone()), &says).await.expect("that is a broker");
     for (identity, why) in [
         (None, "no certificate"),
-        (Some(authority.issue("two", &[ClientAuth], 2200)), "not for both"),
-        (Some(authority.issue("two", BOTH, 2020)), "not valid now"),
+        (Some(authority.issue("two", &[ClientAuth], 2200)), "must allow both"),
+        (Some(authority.issue("two", BOTH, 2020)), "has expired or is not valid yet"),
         (Some(Authority::new().issue("two", BOTH, 2200)), "not issued by"),
         (Some(authority.issue("printer", BOTH, 2200)), "other names"),
     ] {

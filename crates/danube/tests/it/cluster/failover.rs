@@ -87,7 +87,7 @@ fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_ret
     cluster.refused(&format!("cluster remove-node --node-id {}", cluster.ids[owner]), "force-move");
     cluster.refused(&format!("topics force-move {JOBS}"), "--accept-loss");
     assert_eq!(cluster.owner(JOBS), owner);
-    assert!(cluster.ok(&force).starts_with("2 topics go on"));
+    assert!(cluster.ok(&force).starts_with("2 topics continue"));
     cluster.ok(&format!("topics publish {JOBS} -m after"));
     assert_eq!(cluster.payloads(JOBS), ["after"]);
     cluster.nodes[owner].restart();
@@ -119,7 +119,7 @@ async fn an_owner_that_wakes_and_reaches_nobody_acknowledges_nothing_and_says_wh
     others.iter().for_each(|other| other.signal(Signal::CONT));
     let late = late.await.expect("no panic").expect("the client finds the heir");
     assert!(late.offset() > 1 << 32, "the old owner has acknowledged {}", late.offset());
-    cluster.until("it is back", |_| get(&ready).contains("200 OK"));
+    cluster.until("has rejoined the cluster", |_| get(&ready).contains("200 OK"));
     assert_eq!(cluster.payloads(JOBS), ["heir", "late"]);
 }
 
@@ -265,7 +265,7 @@ fn the_last_broker_goes_on_with_a_recovery_file_and_the_topics_of_the_others() {
     let anywhere = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
     let own = ["--data-dir", data, "--raft-addr", &cluster.raft[0]];
     let early = crate::harness::danube(&[&anywhere[..], &own, &recovers].concat());
-    assert!(early.stderr.contains(&format!("it answers at {}", cluster.raft[2])), "{early:?}");
+    assert!(early.stderr.contains(&format!("it responds at {}", cluster.raft[2])), "{early:?}");
     cluster.nodes[2].kill();
     cluster.nodes[0].add_flags(&recovers);
     cluster.nodes[0].restart();

@@ -101,7 +101,7 @@ fn the_load_manager_gives_an_empty_broker_its_share_as_a_manifest_says() {
     std::fs::write(&manifest, keys).expect("written");
     let apply = format!("apply -f {}", manifest.display());
     assert!(cluster.ok(&apply).contains("1 updated") && cluster.ok(&apply).contains("0 updated"));
-    cluster.refused("cluster load-manager --check-interval-seconds 0", "1 s to a year");
+    cluster.refused("cluster load-manager --check-interval-seconds 0", "between 1 s and one year");
     let set = cluster.ok("cluster load-manager --rebalance");
     assert!(set.contains("assignment_strategy: fair") && set.contains("rebalance: true"), "{set}");
     cluster.until("it has its share", |it| it.member(0)["topics"] == 4);

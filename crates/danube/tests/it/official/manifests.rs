@@ -71,7 +71,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("write_buffer: {enabled: true, endpoints: [v:6379]}", "such as redis://"),
     ("write_buffer: {endpoints: [redis://v:6379]}", "has no `enabled`"),
     ("load_manager: {assignment_strategy: fast}", "weighted_load"),
-    ("load_manager: {rebalancing: {check_interval_seconds: 0}}", "1 s to a year"),
+    ("load_manager: {rebalancing: {check_interval_seconds: 0}}", "between 1 s and one year"),
     ("load_manger: {}", "did you mean `load_manager`?"),
     ("topics: [{name: t, storage_mode: s3}]", "known are local, cloud_tiered"),
     ("topics: [{name: t, dispatch_strategy: fast}]", "unknown delivery `fast`"),

@@ -214,7 +214,7 @@ async fn namespaces_and_topics(admin: &mut Admin) {
     let storage = "TopicAdmin/UpdateTopicStorageMode";
     admin.says(storage, &[t(1, JOBS), t(2, "local")], &["1:1"]).await;
     let tiered = [t(1, JOBS), t(2, "cloud_tiered"), n(3, 1)];
-    admin.refuses(storage, &tiered, Code::FailedPrecondition, "needs a shared store").await;
+    admin.refuses(storage, &tiered, Code::FailedPrecondition, "needs shared storage").await;
     admin.refuses(storage, &[t(1, JOBS), t(2, "moon")], invalid, "`moon`").await;
     let branch = [t(1, JOBS), t(2, "/default/twin"), n(3, 7)];
     let branching = "TopicAdmin/BranchTopic";

@@ -256,7 +256,7 @@ fn a_wrong_argument_is_told_by_the_name_that_the_caller_knows_and_nothing_is_don
         (
             "apply_desired_state",
             json!({"manifest": "topics: []", "dry_run": "maybe"}),
-            "`dry_run` is either true or false",
+            "`dry_run` must be true or false",
         ),
         (
             "peek_messages",

@@ -40,7 +40,7 @@ async fn every_value_says_where_it_comes_from() {
         // A policy for a subscription that is to come starts from what the topic gives.
         let ahead = ["set-failure-policy", topic, "-s", "later", "--ack-timeout-ms", "45000"];
         let set = topics(&node, &ahead);
-        let note = "has no subscription `later` yet, and the policy waits for it";
+        let note = "has no subscription `later` yet; the policy applies once it is created";
         assert!(set.code == 0 && set.stderr.contains(note), "{}", set.stderr);
         assert!(set.stdout.contains("later, which does not exist yet"), "{}", set.stdout);
         let explained = topics_ok(&node, &["explain", topic]);

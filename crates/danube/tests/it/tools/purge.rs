@@ -98,7 +98,7 @@ async fn dead_letters_are_discarded_one_by_one_and_go_with_their_topic_if_none_i
     block_in_place(|| {
         topics_ok(&node, &create);
         let there = topics_ok(&node, &[&create[..], &["--if-not-exists"]].concat());
-        assert_eq!(there, "topic /default/jobs is there already\n");
+        assert_eq!(there, "topic /default/jobs already exists\n");
         refused(&topics(&node, &create), 1, "exists");
         topics_ok(&node, &["delete", TOPIC]);
         assert!(!topics_ok(&node, &["list"]).contains(TOPIC), "its dead letters went along");

@@ -92,7 +92,7 @@ async fn a_replay_that_is_killed_goes_on_and_never_chases_its_own_tail() {
         wait_for(&node, LETTERS, COUNT + 400);
         let second = topics(&node, &["replay-dlq", LETTERS, "--output", "json"]);
         assert_eq!(second.code, 0, "{second:?}");
-        assert!(second.stderr.contains("cut short"), "{second:?}");
+        assert!(second.stderr.contains("resumed an interrupted replay"), "{second:?}");
         let second: Value = serde_json::from_str(&second.stdout).expect("JSON");
         let before = second["replayed_before"].as_u64().expect("a number");
         assert!((400..COUNT).contains(&before), "{before} were replayed by the first run");

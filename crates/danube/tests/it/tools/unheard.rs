@@ -20,7 +20,7 @@ async fn jobs_wait_for_their_first_worker_on_both_wires() {
     block_in_place(|| {
         for verb in ["describe", "explain"] {
             let told = topics_ok(&node, &[verb, JOBS]);
-            assert!(told.contains("the next subscription begins with them"), "{told}");
+            assert!(told.contains("will be delivered to the next subscription"), "{told}");
         }
         node.kill();
         node.restart();
@@ -72,7 +72,7 @@ async fn who_publishes_to_nobody_is_told() {
     let client = Client::connect(&node.addresses().broker).await.expect("connected");
     let producer = client.producer(LIVE).non_reliable().open().await.expect("opened");
     let warning = producer.warning().expect("nobody is there");
-    assert!(warning.contains("what is published now is lost"), "{warning}");
+    assert!(warning.contains("messages published now are lost"), "{warning}");
     block_in_place(|| assert!(topics_ok(&node, &["describe", LIVE]).contains(&warning)));
     let _consumer = client.consumer(LIVE, "s").subscribe().await.expect("attached");
     let producer = client.producer(LIVE).open().await.expect("opened");
